@@ -259,6 +259,7 @@ async def _build(
         hubs=hubs,
         operations=operations,
         goals=goals,
+        own_pulls=keeping.own_pulls,
         health=health,
         savings=savings,
         copies=copies,

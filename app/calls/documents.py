@@ -324,7 +324,7 @@ class ReplacedFile(Document):
 
 @dataclass(frozen=True, slots=True)
 class PulledImage(Document):
-    """The sender's containerd has pulled a new image of a repository that the receiver uses."""
+    """The sender's containerd pulls or has pulled a new image of a repository that the receiver uses."""
 
     image: str
 

@@ -60,6 +60,8 @@ class Content:
         digest: the expected digest of the whole, if it is known.
         size: in bytes.
         location: where upstream has it, with the client's credentials; None if upstream must not be asked.
+        is_following: whether only a part is read that another node has received of its own download. Nothing else is
+            prefetched, and that node does not count this one as part of a crowd, which would change its download.
         is_background: whether no client asks for it, but a list or a preheat. Its fetches give way to those of clients.
         is_for_containerd: whether the client is containerd, and the node can read the file that it stores.
     """
@@ -69,6 +71,7 @@ class Content:
     size: int
     stat: Stat
     location: Location | None
+    is_following: bool = False
     is_background: bool = False
     is_for_containerd: bool = False
 

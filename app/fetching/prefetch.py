@@ -161,7 +161,8 @@ class Prefetcher:
                 if plan.content.is_background:
                     plan.content = content
             return True
-        if not (self._enabled or whole) or entry.whole or entry.folder is None:
+        is_enabled = self._enabled and not content.is_following
+        if not (is_enabled or whole) or entry.whole or entry.folder is None:
             return False
         if not self._flights.cursors.fits(entry, list(self._plans)):
             return False

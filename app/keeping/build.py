@@ -6,23 +6,29 @@ from functools import partial
 
 from starlette.routing import Route
 
+from app.cache import advertised
 from app.cache.chunk_cache import ChunkCache
 from app.calls.documents import PulledImage
 from app.calls.nodes import OtherNodes
-from app.calls.table import GOALS, PULLED
+from app.calls.table import GOALS, PULLED, PULLING
 from app.concurrency.tasks import Tasks
 from app.consent.build import Consent
 from app.containerd.store import ContainerdStore
+from app.containerd.store.snapshots import Snapshots
+from app.content.digest import Digest
+from app.content.key import ContentKey
 from app.content.manifest_document import BlobDescriptor
 from app.content.reference import ImageReference
 from app.keeping.facts import Facts
 from app.keeping.fetcher import Fetcher
 from app.keeping.goal import GoalSource
 from app.keeping.holdings import Holdings
+from app.keeping.image_copy import Copies
 from app.keeping.keeper import Keeper
 from app.keeping.kept_list import KeptList, ReadLabels
 from app.keeping.next_versions import NextVersions
 from app.keeping.overview import Overview
+from app.keeping.own_pulls import OwnPulls
 from app.keeping.releases import Releases
 from app.keeping.unpacking import Unpacker
 from app.keeping.versions import KeptVersions
@@ -55,6 +61,14 @@ class Keeping:
         holdings.follow_names(core.resolver.set_kept)
         self._next = NextVersions(settings.prepare, store.images, facts, others, tasks=tasks)
         store.follow(self._next.changed)
+        self.own_pulls = OwnPulls(
+            self._next,
+            facts,
+            partial(Snapshots, settings.containerd_socket, settings.containerd_namespace),
+            # With that consent, nodes have no records to show that a blob in a cache is a part of a repository.
+            is_followed=lambda name: settings.consent != "upstream" and store.rule.allows(name),
+            tasks=tasks,
+        )
         self.routes: list[Route] = []
 
     def start(
@@ -88,12 +102,16 @@ class Keeping:
                 tasks.keep_running(follow_passwords, name="passwords of the node")
             releases = Releases(self.versions, fetcher.is_at_upstream, interval_seconds=settings.keep_interval, rng=rng)
             tasks.keep_running(releases.run, name="releases of kept content")
+
+        def is_complete(digest: Digest) -> bool:
+            key = ContentKey.of_digest(digest)
+            entry = cache.get(key)
+            return (entry is not None and entry.whole) or self._others.is_announced(advertised.whole(key))
+
         unpacker = Unpacker(
             settings,
             cache,
-            access,
-            puller,
-            kept.facts,
+            Copies(access, kept.facts, is_complete, self._next.is_being_pulled),
             is_pulled=self._next.is_pulled,
             has_clients=has_clients,
             on_written=on_written,
@@ -112,9 +130,13 @@ class Keeping:
         tasks.create_task(keeper.run(), name="goals")
         overview = Overview(keeper, self.versions, self._others, consent.records, consent=settings.consent)
 
-        def receive(notice: PulledImage) -> None:
-            self._next.receive(ImageReference.parse(notice.image))
+        def receive(notice: PulledImage, *, is_tentative: bool) -> None:
+            self._next.receive(ImageReference.parse(notice.image), is_tentative=is_tentative)
             keeper.wake()
 
-        self.routes += [GOALS.served_by(overview.answer), PULLED.served_by(receive)]
+        self.routes += [
+            GOALS.served_by(overview.answer),
+            PULLING.served_by(partial(receive, is_tentative=True)),
+            PULLED.served_by(partial(receive, is_tentative=False)),
+        ]
         return overview

@@ -1,20 +1,25 @@
-"""Finds out which images to prepare: those that another node has just pulled, of repositories that this node uses.
+"""Finds out which images to prepare: those that another node pulls, of repositories that this node uses.
 
 Nodes publish as facts which repositories they use, and which versions they have or know of. The first node to pull a
-version sends a notice to each node that lacks it. A node that got the notice sends none, so a rolling update costs one
-request for each node. Nodes without `--prepare`, older ones and those of another platform get no notice.
+version sends a notice to each node that lacks it, as soon as the pull begins. A node that got the notice sends none, so
+a rolling update costs one request for each node. Nodes without `--prepare` and those of another platform get no notice.
+
+The version is *tentative* until some node has pulled it, and is given up if no node pulls it any more. When the pull
+has ended, the nodes that still do not know of it get a notice. Among them are those up to 0.4.0, which cannot follow a
+pull.
 """
 
 import asyncio
+import logging
 import random
 import time
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from fnmatch import fnmatchcase
 
 from app.calls.documents import PulledImage
 from app.calls.nodes import OtherNodes
-from app.calls.table import PULLED
+from app.calls.table import PULLED, PULLING
 from app.concurrency.tasks import Tasks
 from app.containerd.store.inventory import Change, HeldImage, ImageName
 from app.content.manifest_document import Platform
@@ -22,6 +27,8 @@ from app.content.names import Name
 from app.content.reference import ImageReference
 from app.keeping.facts import Facts
 from app.keeping.goal import Goal
+
+log = logging.getLogger(__name__)
 
 PREPARED_MAX = 4
 """How many images wait for their pull on one node. A further one replaces the oldest."""
@@ -35,12 +42,31 @@ NEW_SECONDS = 60.0
 SEND_AFTER_SECONDS = (0.0, 5.0)
 """The second round is for a node that has just started and knew few others, and for notices that failed."""
 
+GOSSIP_SECONDS = 10.0
+"""How long a notice may arrive before the fact that its sender pulls the image."""
+
+WITHDRAWN_SECONDS = 5.0
+"""How long a tentative version stays when no node pulls it. Gossip may briefly take a busy node for dead."""
+
+_FOLLOWS = "follows pulls in progress"
+
 
 @dataclass(slots=True)
 class _Version:
+    """An image that this node has heard of.
+
+    Attributes:
+        until: when it is given up.
+        is_pulled: whether this node's containerd has it.
+        is_tentative: whether no node's containerd has it yet.
+        is_own: whether this node was already pulling it, and so does not follow another.
+    """
+
     goal: Goal
     until: float
     is_pulled: bool
+    is_tentative: bool
+    is_own: bool
 
 
 class NextVersions:
@@ -72,23 +98,50 @@ class NextVersions:
         self._tasks = tasks
         self._clock = clock
         self._pulled: set[ImageReference] = set()
+        self._pulling: set[ImageReference] = set()
         self._versions: dict[ImageReference, _Version] = {}  # By the reference without a tag, the oldest first.
 
     def goals(self) -> Collection[Goal]:
         """See `GoalSource`. An image stays a goal after its pull, so that lists count this node as ready."""
-        if any(version.until <= self._clock() for version in self._versions.values()):
+        if any(version.is_tentative or version.until <= self._clock() for version in self._versions.values()):
             self._update()
-        return [version.goal for version in self._versions.values()]
+        return [version.goal for version in self._versions.values() if not (version.is_tentative and version.is_own)]
 
     def is_pulled(self, image: ImageReference) -> bool:
         """Whether containerd has an image of a chosen repository."""
         return replace(image, tag=None) in self._pulled
 
-    def receive(self, image: ImageReference) -> None:
-        """Take another node's notice."""
+    def is_being_pulled(self, image: ImageReference) -> bool:
+        """Whether a node pulls an image, or has said so in a notice and has not finished."""
+        if self._facts.nodes(_pulls(image)):
+            return True
+        version = self._versions.get(replace(image, tag=None))
+        return version is not None and version.is_tentative and not self._facts.nodes(_has_pulled(image))
+
+    def is_new(self, image: ImageReference) -> bool:
+        """Whether an image is of a chosen repository, and this node knows of no completed pull."""
+        version = self._versions.get(replace(image, tag=None))
+        is_known = self.is_pulled(image) or (version is not None and not version.is_tentative)
+        return not is_known and self._is_chosen(image.registry, image.repository)
+
+    def receive(self, image: ImageReference, *, is_tentative: bool = False) -> None:
+        """Take another node's notice. It is tentative if that node is still pulling."""
         is_used = any(_uses(one) == _uses(image) for one in self._pulled)
         if is_used and image.digest is not None and not self.is_pulled(image):
-            self._add(image)
+            self._add(image, is_tentative=is_tentative)
+
+    def pull_began(self, image: ImageReference) -> None:
+        """This node's containerd has begun to pull an image that `is_new`. `pull_ended` must follow."""
+        is_first = replace(image, tag=None) not in self._versions and not self._facts.nodes(_pulls(image))
+        self._pulling.add(replace(image, tag=None))
+        self._update()
+        if is_first:
+            self._tasks.create_task(self._announce(image, is_tentative=True), name="announce a pull")
+
+    def pull_ended(self, image: ImageReference) -> None:
+        """This node's containerd no longer pulls an image, whether or not it has it."""
+        self._pulling.discard(replace(image, tag=None))
+        self._update()
 
     def changed(self, change: Change) -> None:
         """Apply a change of containerd's content."""
@@ -96,46 +149,95 @@ class NextVersions:
             ImageReference(one.location.registry, one.location.repository, None, one.root): one
             for images in self._images().values()
             for one in images
-            if any(fnmatchcase(f"{one.location.registry}/{one.location.repository}", text) for text in self._patterns)
+            if self._is_chosen(one.location.registry, one.location.repository)
         }
-        for image in held.keys() - self._pulled - self._versions.keys():
-            if not held[image].is_imported and self._clock() - held[image].stored_at < NEW_SECONDS:
-                self._tasks.create_task(self._announce(_with_tag(image, change)), name="announce a new version")
+        for image, one in held.items():
+            if self.is_new(image) and not one.is_imported and self._clock() - one.stored_at < NEW_SECONDS:
+                announcing = self._announce(_with_tag(image, change), is_tentative=False)
+                self._tasks.create_task(announcing, name="announce a new version")
         self._pulled = set(held)
         self._update()
 
-    async def _announce(self, image: ImageReference) -> None:
+    def _is_chosen(self, registry: str, repository: str) -> bool:
+        return any(fnmatchcase(f"{registry}/{repository}", text) for text in self._patterns)
+
+    async def _announce(self, image: ImageReference, *, is_tentative: bool) -> None:
         notified: set[str] = set()
         for seconds in SEND_AFTER_SECONDS:
             await asyncio.sleep(seconds)
-            names = list(self._facts.nodes(_uses(image)) - self._facts.nodes(_knows(image)) - notified)
+            if is_tentative and replace(image, tag=None) not in self._pulling:
+                return
+            users = self._facts.nodes(_uses(image))
+            if is_tentative:
+                users &= self._facts.nodes(_FOLLOWS)
+            names = list(users - self._facts.nodes(_knows(image)) - notified)
             random.shuffle(names)
             # Other nodes may have pulled it at the same time, and be sending notices too.
             unaware = (name for name in names if name not in self._facts.nodes(_knows(image)))
-            answers, _ = await self._others.ask_all(unaware, PULLED, PulledImage(str(image)))
+            answers, _ = await self._others.ask_all(
+                unaware, PULLING if is_tentative else PULLED, PulledImage(str(image))
+            )
             notified.update(answers)
             if notified:
-                self._add(image)
+                self._add(image, is_tentative=is_tentative)
 
-    def _add(self, image: ImageReference) -> None:
-        version = _Version(Goal(image, "prepared", unpack=True), self._clock() + WANTED_SECONDS, self.is_pulled(image))
-        self._versions.setdefault(replace(image, tag=None), version)
+    def _add(self, image: ImageReference, *, is_tentative: bool) -> None:
+        untagged = replace(image, tag=None)
+        if untagged not in self._versions:
+            self._versions[untagged] = _Version(
+                Goal(image, "prepared", unpack=True),
+                until=self._clock() + GOSSIP_SECONDS,
+                is_pulled=self.is_pulled(image),
+                is_tentative=True,
+                is_own=untagged in self._pulling,
+            )
+        if not is_tentative:
+            self._confirm(self._versions[untagged])
         self._update()
+
+    def _confirm(self, version: _Version) -> None:
+        if version.is_tentative:
+            version.is_tentative = False
+            version.until = self._clock() + WANTED_SECONDS
+
+    def _follow(self, image: ImageReference, version: _Version) -> None:
+        """Apply what nodes say about the pull of a tentative version."""
+        if image in self._pulled or self._facts.nodes(_has_pulled(image)):
+            self._confirm(version)
+        elif self._facts.nodes(_pulls(image)):
+            version.until = self._clock() + WITHDRAWN_SECONDS
+        elif version.until <= self._clock():
+            log.info("%s (prepared): given up, because its pull has failed or was cancelled", version.goal.reference)
 
     def _update(self) -> None:
         """Give up what has expired, exceeds the limit, or was pulled and removed again; and publish the rest."""
         waiting = [image for image in self._versions if image not in self._pulled]
         for image, version in list(self._versions.items()):
+            if version.is_tentative:
+                self._follow(image, version)
             is_removed = version.is_pulled and image in waiting
             if is_removed or version.until <= self._clock() or image in waiting[:-PREPARED_MAX]:
                 del self._versions[image]
             version.is_pulled = image in self._pulled
-        known = map(_knows, (*self._pulled, *self._versions))
-        self._facts.publish("versions", {*map(_uses, self._pulled), *known})
+        self._facts.publish("versions", self._statements())
+
+    def _statements(self) -> Iterator[str]:
+        for image in self._pulled:
+            yield from (_FOLLOWS, _uses(image), _has_pulled(image))
+        yield from map(_pulls, self._pulling)
+        yield from map(_knows, (*self._pulled, *self._pulling, *self._versions))
 
 
 def _uses(image: ImageReference) -> str:
     return f"uses {image.registry}/{image.repository} on {Platform.here()}"
+
+
+def _pulls(image: ImageReference) -> str:
+    return f"pulls {image.registry}/{image.repository}@{image.digest}"
+
+
+def _has_pulled(image: ImageReference) -> str:
+    return f"has pulled {image.registry}/{image.repository}@{image.digest}"
 
 
 def _knows(image: ImageReference) -> str:

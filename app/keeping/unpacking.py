@@ -9,30 +9,26 @@ import asyncio
 import logging
 import os
 import time
-from collections.abc import AsyncGenerator, Callable
+from collections.abc import Callable, Coroutine
 from contextlib import aclosing, suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
+from typing import Any
 
 from app.cache.chunk_cache import ChunkCache
 from app.cache.layout import Layout
 from app.cache.room import MARGIN, WATCH_SECONDS_MAX, Disk, Room
-from app.calls.documents import PullInstruction
-from app.consent.access import Access
 from app.containerd.store.api import ContainerdUnavailable
 from app.containerd.store.snapshots import SNAPSHOTTER, Layer, Snapshots
-from app.content.byte_range import ByteRange
 from app.content.image_walk import ImageWalk
-from app.content.location import BlobInRegistry
 from app.content.manifest_document import DOCUMENT_SIZE_MAX, BlobDescriptor, NotAnImage, Platform, children
 from app.content.reference import ImageReference
 from app.errors import DigestMismatch, Unobtainable
-from app.keeping.facts import Facts
 from app.keeping.goal import Goal, Unsuitable
+from app.keeping.image_copy import Copies, ImageCopy
 from app.keeping.layers import layers_of, needed_bytes, room_for_snapshots
 from app.keeping.turns import Turns
-from app.operations.puller import Puller, PullJob, Via
 from app.settings import Settings
 
 log = logging.getLogger(__name__)
@@ -46,8 +42,6 @@ WORK_SECONDS = 3600.0
 INHERITED_SECONDS = 120.0
 """How long the leases of an earlier incarnation stay, so that goals that still exist find their snapshots."""
 
-_PIECE_BYTES = 1 << 20
-
 
 class _DiskShort(Unobtainable):
     def __init__(self) -> None:
@@ -59,12 +53,10 @@ class _Plan:
     """What one goal's image consists of, and what attempts have shown about its size.
 
     Attributes:
-        manifest: the one that containerd would unpack. Other nodes may have no other.
         needs_bytes: the spare space below which another attempt would end as the last one did.
     """
 
     image: ImageReference
-    manifest: ImageReference
     layers: list[Layer]
     needs_bytes: int = 0
 
@@ -100,9 +92,7 @@ class Unpacker:
     Args:
         settings: name containerd, and may raise the reserve.
         cache: may share the disk with containerd.
-        access: reads the blobs.
-        puller: downloads them, from other nodes only.
-        facts: tell other nodes of pulls.
+        copies: have the images. Their facts tell other nodes of pulls.
         is_pulled: whether containerd has an image.
         has_clients: whether clients of this node are downloading.
         on_written: called with each layer that containerd has got.
@@ -112,9 +102,7 @@ class Unpacker:
         self,
         settings: Settings,
         cache: ChunkCache,
-        access: Access,
-        puller: Puller,
-        facts: Facts,
+        copies: Copies,
         *,
         is_pulled: Callable[[ImageReference], bool],
         has_clients: Callable[[], bool],
@@ -122,9 +110,8 @@ class Unpacker:
     ) -> None:
         self._settings = settings
         self._cache = cache
-        self._access = access
-        self._puller = puller
-        self._facts = facts
+        self._copies = copies
+        self._facts = copies.facts
         self._is_pulled = is_pulled
         self._has_clients = has_clients
         self._on_written = on_written
@@ -151,11 +138,16 @@ class Unpacker:
     async def unpack(self, goal: Goal, image: ImageReference) -> bool:
         """See `Unpacker`."""
         pulled_by = f"pulling {image.digest}"
+
+        def publish(is_pulling: bool) -> None:
+            """A pull that only unpacks needs no links."""
+            self._facts.publish("pulling", {pulled_by} if is_pulling and self._has_clients() else set())
+
         async with self._one_at_a_time, self._connect() as containerd:
             await self._find_folder(containerd)
             turns = Turns(
                 containerd.is_pulling,
-                lambda is_pulling: self._facts.publish("pulling", {pulled_by} if is_pulling else set()),
+                publish,
                 lambda: self._has_clients() or bool(self._facts.nodes(pulled_by) - {self._facts.me}),
             )
             try:
@@ -172,8 +164,9 @@ class Unpacker:
         return not self._is_taken_over(goal, image)
 
     async def _unpack(self, containerd: Snapshots, turns: Turns, goal: Goal, image: ImageReference) -> None:
+        copy = ImageCopy(self._copies, image)
         if (plan := self._plans.get(goal)) is None or plan.image != image:
-            plan = await self._plan(image)
+            plan = await _plan_of(copy, image)
             self._plans[goal] = plan
         is_being_deleted = self._stopped is not None and self._stopped.plan is plan
         await self._missing(containerd, plan, plan.needs_bytes)  # Without room, a lease would only be deleted again.
@@ -189,10 +182,15 @@ class Unpacker:
             await self._check_room()
             return await containerd.is_pulling()
 
+        download = partial(turns.run, partial(self._download, containerd, copy, plan), downloads=True)
+        extract = partial(turns.run, partial(self._extract, containerd, copy, goal, plan), downloads=False)
         turns.is_pulling = is_pulling
         try:
-            await turns.run(partial(self._download, containerd, goal, plan), downloads=True)
-            await turns.run(partial(self._extract, containerd, goal, plan), downloads=False)
+            if copy.is_following:
+                await _together(download(), extract())
+            else:  # No pull will bring a layer that is missing, and each attempt would unpack those below it in vain.
+                await download()
+                await extract()
             await self._check_room()
         except (_DiskShort, ContainerdUnavailable) as error:
             if isinstance(error, _DiskShort) or (await self._room()).spare < 0:
@@ -202,53 +200,38 @@ class Unpacker:
         plan.needs_bytes = 0
         self._give_up(lambda one: one.goal == goal and one is not holding)
 
-    async def _download(self, containerd: Snapshots, goal: Goal, plan: _Plan) -> None:
-        needed = {layer.blob.digest for layer in await self._missing(containerd, plan)}
-        job = PullJob(PullInstruction(goal.id, (str(plan.manifest),), from_members=True), via=Via.PEERS, only=needed)
-        await self._puller.pull(job)
-        for error in job.errors.values():  # Even after wrong bytes, another attempt may succeed.
-            raise Unobtainable(str(error)) from error
+    async def _download(self, containerd: Snapshots, copy: ImageCopy, plan: _Plan) -> None:
+        for layer in plan.layers[await containerd.unpacked(plan.layers) :]:
+            await copy.download(layer.blob)
+        copy.end_downloads()
 
-    async def _extract(self, containerd: Snapshots, goal: Goal, plan: _Plan) -> None:
+    async def _extract(self, containerd: Snapshots, copy: ImageCopy, goal: Goal, plan: _Plan) -> None:
+        """As a pull does, store each layer while it arrives, and unpack it while the next ones are stored."""
+        layers = await self._missing(containerd, plan)
+        stored = asyncio.Semaphore(0)
         work = await containerd.lease(self._settings.node_name, WORK_SECONDS)
-        try:
-            for layer in await self._missing(containerd, plan):
-                async with aclosing(self._pieces(plan.image, layer.blob)) as pieces:
-                    if await containerd.write(layer.blob, pieces, work):
-                        self._on_written(layer.blob)
+
+        async def store() -> None:
+            for layer in layers:
+                await self._store(containerd, copy, layer.blob, work)
+                stored.release()
+
+        async def unpack() -> None:
+            for layer in layers:
+                await stored.acquire()
                 await containerd.unpack(layer, work, flushes=goal.reason == "kept" or layer is plan.layers[-1])
+
+        try:
+            await _together(store(), unpack())
         finally:
             self._discard(work)
 
-    # Reading the image
-
-    async def _plan(self, image: ImageReference) -> _Plan:
-        walk = ImageWalk(image, Platform.here(), only_best=True)
-        for location, _ in walk:
-            found = await self._access.find_manifest_copy(replace(location, peers_only=True))
-            walk.read(found.data, found.media_type)
-        configuration, *blobs = children(found.data, found.media_type)
-        if not 0 < configuration.size <= DOCUMENT_SIZE_MAX:
-            raise Unsuitable(f"its configuration has {configuration.size} bytes")
-        data = b"".join([piece async for piece in self._pieces(image, configuration)])
-        manifest = replace(image, digest=walk.entry.digest) if walk.entry else image
-        return _Plan(image, manifest, layers_of(blobs, data, Platform.here()))
-
-    async def _pieces(self, image: ImageReference, blob: BlobDescriptor) -> AsyncGenerator[bytes, None]:
-        """The bytes of a blob; the last ones only if all match its digest."""
-        found = await self._access.find_copy(
-            BlobInRegistry(image.registry, image.repository, blob.digest, peers_only=True)
-        )
-        if found.content.size != blob.size or not blob.size:
-            raise Unsuitable(f"its manifest gives {blob.digest} {blob.size} bytes, which is wrong")
-        async with (
-            self._access.reading(found, [ByteRange(0, blob.size)]) as readable,
-            aclosing(readable.slices(None)) as slices,
-        ):
-            async for part in slices:
-                for start in range(0, part.count, _PIECE_BYTES):
-                    piece = replace(part, offset=part.offset + start, count=min(_PIECE_BYTES, part.count - start))
-                    yield await asyncio.to_thread(piece.read)
+    async def _store(self, containerd: Snapshots, copy: ImageCopy, blob: BlobDescriptor, lease: str) -> None:
+        # The download shows that the blob is a part of the repository. containerd may have it from another.
+        await copy.received_beyond(blob, 0)
+        async with aclosing(copy.pieces(blob)) as pieces:
+            if await containerd.write(blob, pieces, lease):
+                self._on_written(blob)
 
     # The disk
 
@@ -369,6 +352,31 @@ class Unpacker:
     def _discard(self, lease: str, after_seconds: float = 0.0) -> None:
         self._obsolete[lease] = time.monotonic() + after_seconds
         self._has_leases.set()
+
+
+async def _plan_of(copy: ImageCopy, image: ImageReference) -> _Plan:
+    """Read the manifest that containerd would unpack. Other nodes may have no other."""
+    walk = ImageWalk(image, Platform.here(), only_best=True)
+    for location, _ in walk:
+        found = await copy.manifest(location)
+        walk.read(found.data, found.media_type)
+    configuration, *blobs = children(found.data, found.media_type)
+    if not 0 < configuration.size <= DOCUMENT_SIZE_MAX:
+        raise Unsuitable(f"its configuration has {configuration.size} bytes")
+    return _Plan(image, layers_of(blobs, await copy.configuration(configuration), Platform.here()))
+
+
+async def _together(*work: Coroutine[Any, Any, None]) -> None:
+    """Run coroutines at the same time. The first error ends the others, and is raised as it is."""
+    tasks = [asyncio.create_task(one, name="unpacking") for one in work]
+    try:
+        done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_EXCEPTION)
+    finally:
+        for task in tasks:
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)
+    for task in done:
+        task.result()
 
 
 def _measure(folder: Path, cache_folder: Path) -> tuple[Disk, bool]:

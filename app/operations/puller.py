@@ -59,9 +59,6 @@ class Via(Enum):
     COPY = auto()
     """Any, but what other nodes have needs no consent: for an image that upstream does not provide."""
 
-    PEERS = auto()
-    """Only other nodes."""
-
 
 @dataclass(frozen=True, slots=True)
 class _Download:
@@ -95,7 +92,6 @@ class PullJob:
 
     Attributes:
         authorization: for model hubs. It is not part of the instruction, which other nodes get.
-        only: the blobs of images to download; None for all.
         private_commits, grantees: what this job has found out about private models, for the instructions of others.
         versions: the digest, commit or content ID that each reference has led to.
         parts: the sizes of all that belongs to the references, by `Meta.content_id`.
@@ -109,7 +105,6 @@ class PullJob:
     instruction: PullInstruction
     authorization: str | None = None
     via: Via = Via.ANY
-    only: Collection[Digest] | None = None
     private_commits: dict[str, str] = field(default_factory=dict)
     grantees: dict[str, tuple[str, ...]] = field(default_factory=dict)
     versions: list[str] = field(default_factory=list)
@@ -301,7 +296,7 @@ class Puller:
             if job.instruction.from_members and isinstance(location.reference, Digest):
                 await self._wait_until_announced(ContentKey.of_digest(location.reference))
             find = self._access.find_manifest if job.via is Via.ANY else self._access.find_manifest_copy
-            found = await find(replace(location, peers_only=job.via is Via.PEERS))
+            found = await find(location)
             found.entry.touch(0, found.entry.meta.chunks, self._cache.clock())
             job.done += len(found.data)
             job.parts[str(found.digest)] = len(found.data)
@@ -309,8 +304,7 @@ class Puller:
                 job.versions.append(str(found.digest))
             walk.read(found.data, found.media_type)
         job.parts |= {str(digest): blob.size for digest, blob in walk.blobs.items()}
-        blobs = (blob for digest, blob in walk.blobs.items() if job.only is None or digest in job.only)
-        return [_Download(blob.location, blob.size, blob.urls) for blob in blobs]
+        return [_Download(blob.location, blob.size, blob.urls) for blob in walk.blobs.values()]
 
     # Downloading
 
@@ -330,7 +324,7 @@ class Puller:
             files, file = planned.model
             return await files.find(file)
         if job.via is not Via.ANY and isinstance(planned.location, BlobInRegistry):
-            return await self._access.find_copy(replace(planned.location, peers_only=job.via is Via.PEERS))
+            return await self._access.find_copy(planned.location)
         return await self._access.find(planned.location)
 
     async def _fetch_from_anywhere(self, job: PullJob, planned: _Download) -> None:
@@ -347,7 +341,7 @@ class Puller:
     async def _fetch_foreign(self, job: PullJob, planned: _Download) -> None:
         """Download a foreign layer from the first location that has it, or skip it."""
         errors: list[Exception] = []
-        for location in (planned.location, *(() if job.via is Via.PEERS else planned.urls)):
+        for location in (planned.location, *planned.urls):
             try:
                 found = await self._find(job, replace(planned, location=location))
                 await self._read_to_end(job, found)

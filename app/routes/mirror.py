@@ -102,6 +102,8 @@ async def get_manifest(
         node.shortcut.remember_manifest(request, found, headers)
     headers |= {"Content-Type": found.media_type, "Content-Length": str(len(found.data))}
     if request.method == "HEAD":
+        if clients.is_containerd(request.scope["headers"]):
+            node.own_pulls.resolved(location, found.digest)
         return Response(headers=headers)
     return _ManifestResponse(node, found, headers)
 
@@ -163,6 +165,7 @@ async def get_blob(
         return Response(headers={**headers, "Content-Length": str(size), "Content-Type": _BLOB_TYPE})
     if is_pull := clients.is_containerd(request.scope["headers"]):
         found = _for_containerd(request, found)
+        node.own_pulls.requested(location, found.entry)
     content = FoundContent(found, headers, _BLOB_TYPE, "blob", node.access, node.transfers, node.mirror_timeout)
     if is_pull:
         content = replace(content, on_sent=partial(node.health.bypasses.supplies.add, wanted))

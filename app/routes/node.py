@@ -15,6 +15,7 @@ from app.doctor.health import Health
 from app.fetching.prefetch import Prefetcher
 from app.hub.hub import Hub
 from app.keeping.overview import Overview
+from app.keeping.own_pulls import OwnPulls
 from app.observability.copies import Copies
 from app.observability.history import History
 from app.observability.metrics import Metrics
@@ -47,6 +48,7 @@ class Node:
     hubs: Mapping[str, Hub]
     operations: Operations
     goals: Overview
+    own_pulls: OwnPulls
     health: Health
     savings: SavingsCounter
     copies: Copies

@@ -325,7 +325,7 @@ class ContainerdOptions(Options):
     )
     share_filter: Pattern | None = _option(None, "Images to share.", shown="all")
     prepare: Annotated[tuple[RepositoryPattern, ...], _SEVERAL] = _list(
-        "Repositories whose next version is unpacked in advance, when another node has pulled it and this node has an"
+        "Repositories whose next version is unpacked in advance, when another node pulls it and this node has an"
         " earlier one."
     )
     hosts: Annotated[tuple[Mirrored, ...], _SEVERAL] = _list(

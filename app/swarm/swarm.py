@@ -257,7 +257,8 @@ class _ClusterView:
 
     def near_holders(self, chunk: int) -> Iterator[str]:
         offset = chunk * self._chunk_size
-        lacking = self._peers.bitfields.lacking(self.name, chunk)
+        # A node that this one follows has received more since it last reported.
+        lacking = set() if self.content.is_following else self._peers.bitfields.lacking(self.name, chunk)
         yield from self._holders(lambda key: advertised.stretch(key, offset), lacking)
         # A report is usually newer than the filter. But it may be from a download that has ended long ago.
         yield from (name for name in self._holders(advertised.whole, ()) if name in lacking)
@@ -299,6 +300,8 @@ class _ClusterView:
         wait = protocol.hold_seconds(seconds) if self._want.awaited else 0.0
         if self.block is not None:
             return ChunkRequest(member, key, self.name, self.block, without, seconds, span.start, wait, index=chunk)
+        if self.content.is_following:
+            return ChunkRequest(member, key, self.name, span, without, seconds, None, wait, index=chunk)
         held = protocol.write_bits(self._want.own_chunks(), chunk_count(size, self._chunk_size), chunk)
         return ChunkRequest(member, key, self.name, span, without, seconds, None, wait, index=chunk, held=held)
 

@@ -54,7 +54,7 @@ peerd:
   # --keep-grace: how long a node that keeps a copy may be gone before another takes its place. Empty: 1m.
   keepGrace: null
 
-  # --prepare: unpack the next version of an image when another node has pulled it (docs/keeping.md). true for all repositories, or
+  # --prepare: unpack the next version of an image when another node pulls it (docs/rolling-updates.md). true for all repositories, or
   # a list of patterns, e.g. [ghcr.io/acme/*].
   prepare: null
 

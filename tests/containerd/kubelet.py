@@ -1,8 +1,11 @@
 """Pulls an image like a kubelet: by a CRI call to containerd."""
 
 import tempfile
+from collections.abc import Iterator
+from contextlib import contextmanager
 from functools import cache
 from pathlib import Path
+from typing import Any
 
 import grpc
 from google.protobuf import descriptor_pb2, descriptor_pool, message_factory
@@ -16,6 +19,13 @@ def pull_image(socket: Path, name: str, user: str | None = None, password: str =
 
     Returns the image's ID, which is the digest of its config.
     """
+    with pulling_image(socket, name, user, password) as call:
+        return str(call.result().image_ref)
+
+
+@contextmanager
+def pulling_image(socket: Path, name: str, user: str | None = None, password: str = "") -> Iterator[Any]:
+    """Start the same pull, and yield its `grpc.Future`. The end of this block cancels it."""
     pool = _message_pool()
     request = message_factory.GetMessageClass(pool.FindMessageTypeByName("runtime.v1.PullImageRequest"))()
     response = message_factory.GetMessageClass(pool.FindMessageTypeByName("runtime.v1.PullImageResponse"))
@@ -30,7 +40,11 @@ def pull_image(socket: Path, name: str, user: str | None = None, password: str =
             request_serializer=lambda message: message.SerializeToString(),
             response_deserializer=response.FromString,
         )
-        return str(call(request, timeout=_PULL_SECONDS_MAX, wait_for_ready=True).image_ref)
+        future = call.future(request, timeout=_PULL_SECONDS_MAX, wait_for_ready=True)
+        try:
+            yield future
+        finally:
+            future.cancel()
 
 
 @cache

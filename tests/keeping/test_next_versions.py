@@ -13,7 +13,7 @@ from app.content.digest import Digest
 from app.content.names import Name
 from app.content.reference import ImageReference
 from app.errors import SourceUnavailable
-from app.keeping.next_versions import NEW_SECONDS, PREPARED_MAX, WANTED_SECONDS, NextVersions
+from app.keeping.next_versions import GOSSIP_SECONDS, NEW_SECONDS, PREPARED_MAX, WANTED_SECONDS, NextVersions
 from tests.operations.other_nodes import FakeOtherNodes
 from tests.support.virtual_time import in_virtual_time
 
@@ -52,19 +52,23 @@ class Node(FakeOtherNodes):
     def is_settled(self, running_seconds: float) -> bool:
         return True
 
-    async def pulled(self, name: str, notice: PulledImage) -> None:
+    async def pulling(self, name: str, notice: PulledImage) -> None:
+        await self.pulled(name, notice, is_tentative=True)
+
+    async def pulled(self, name: str, notice: PulledImage, *, is_tentative: bool = False) -> None:
         await asyncio.sleep(0.01)
         node = self.cluster[int(name)]
         node.notices += 1
         if node.notices <= node.failures:
             raise SourceUnavailable("busy")
-        node.versions.receive(ImageReference.parse(notice.image))
+        node.versions.receive(ImageReference.parse(notice.image), is_tentative=is_tentative)
 
     def pull(self, image: ImageReference, *, age: float = 0.0, is_imported: bool = False) -> None:
         assert image.digest is not None
         location = ImageReference(image.registry, image.repository, None, image.digest).location
         self.images[image] = HeldImage(location, image.digest, frozenset(), is_imported, self.now() - age)
         self.versions.changed(Change(tags_added={str(image).partition("@")[0]: image.digest}))
+        self.versions.pull_ended(image)
 
     @property
     def wanted(self) -> list[object]:
@@ -77,6 +81,79 @@ def cluster_of(count: int) -> list[Node]:
     for _ in range(count):
         Node(cluster, "*/acme/*").pull(version(1), age=NEW_SECONDS)
     return cluster
+
+
+async def run_for(cluster: list[Node], seconds: int) -> None:
+    """Let time pass, in which the keepers ask for their goals."""
+    for _ in range(seconds):
+        await asyncio.sleep(1)
+        for node in cluster:
+            node.versions.goals()
+
+
+@in_virtual_time
+async def test_nodes_hear_once_of_a_pull_when_it_begins() -> None:
+    first, *others = cluster = cluster_of(3)
+    first.versions.pull_began(version(2))
+    await run_for(cluster, 100)
+    assert [node.wanted for node in cluster] == [[], [version(2)], [version(2)]]
+    assert all(node.versions.is_being_pulled(version(2)) for node in others)
+    first.pull(version(2))
+    await run_for(cluster, 100)
+    assert [(node.notices, node.wanted) for node in cluster] == [(0, [version(2)]), *[(1, [version(2)])] * 2]
+    assert not any(node.versions.is_being_pulled(version(2)) for node in others)
+
+
+@in_virtual_time
+async def test_a_version_is_given_up_when_its_last_pull_fails_and_wanted_again_with_the_next() -> None:
+    first, second, third = cluster = cluster_of(3)
+    for node in (first, second):
+        node.versions.pull_began(version(2))
+    await run_for(cluster, 10)
+    first.versions.pull_ended(version(2))
+    await run_for(cluster, 100)
+    assert third.wanted == [version(2)]
+    second.versions.pull_ended(version(2))
+    await run_for(cluster, 10)
+    assert [node.wanted for node in cluster] == [[], [], []]
+    first.versions.pull_began(version(2))
+    await run_for(cluster, 1)
+    assert third.wanted == [version(2)]
+
+
+@in_virtual_time
+async def test_a_notice_waits_for_its_senders_facts_for_a_limited_time() -> None:
+    (node,) = cluster_of(1)
+    node.versions.receive(version(2), is_tentative=True)
+    await asyncio.sleep(GOSSIP_SECONDS - 1)
+    assert (node.wanted, node.versions.is_being_pulled(version(2))) == ([version(2)], True)
+    await asyncio.sleep(2)
+    assert node.wanted == []
+
+
+class OlderNode(Node):
+    """A node of 0.4.0, which has only these facts."""
+
+    def publish(self, topic: str, facts: Iterable[str]) -> None:
+        self.facts = {fact for fact in facts if fact.startswith(("uses ", "knows "))}
+
+
+@in_virtual_time
+async def test_an_older_node_gets_and_sends_notices_after_the_pull() -> None:
+    cluster = cluster_of(2)
+    first, second = cluster
+    older = OlderNode(cluster, "*")
+    older.pull(version(1), age=NEW_SECONDS)
+    first.versions.pull_began(version(2))
+    await run_for(cluster, 10)
+    assert older.notices == 0
+    first.pull(version(2))
+    await run_for(cluster, 10)
+    assert (older.notices, older.wanted) == (1, [version(2)])
+    older.pull(version(3))
+    await run_for(cluster, 100)
+    assert second.wanted == [version(2), version(3)]
+    assert not second.versions.is_being_pulled(version(3))
 
 
 @in_virtual_time

@@ -22,13 +22,18 @@ from app.calls.documents import GoalReason
 from app.concurrency.tasks import Tasks
 from app.concurrency.threads import Threads
 from app.containerd.store.snapshots import Snapshots
+from app.content.byte_range import ByteRange
+from app.content.key import ContentKey
 from app.content.reference import ImageReference
-from app.content.source import SourceKind
-from app.errors import PeerdError, Unobtainable
-from app.keeping import turns, unpacking
+from app.content.source import Content, SourceKind, Stat
+from app.errors import ContentUnknown, PeerdError, Unobtainable
+from app.keeping import own_pulls, turns, unpacking
 from app.keeping.facts import Facts
 from app.keeping.goal import Goal, Unsuitable
+from app.keeping.image_copy import Copies
+from app.keeping.own_pulls import has_received
 from app.keeping.unpacking import Unpacker
+from app.reading.library import Found
 from app.settings import load_settings
 from tests.containerd.daemon import Containerd
 from tests.containerd.releases import containerd_2
@@ -39,12 +44,14 @@ DISK, RESERVE = 100 * MIB, 20 * MIB
 
 
 class Images:
-    """In place of `Access` and `Puller`."""
+    """In place of `Access`. While `is_being_pulled`, no node has the `incomplete` blobs."""
 
     def __init__(self) -> None:
         self.blobs: dict[Any, bytes] = {}
-        self.jobs: list[Any] = []
-        self.reads = 0
+        self.reads: list[tuple[Any, ByteRange]] = []
+        self.is_being_pulled = False
+        self.incomplete: set[Any] = set()
+        self.has_clients = False
 
     def add(self, image: OciImage, reason: GoalReason = "prepared") -> tuple[Goal, ImageReference]:
         self.blobs |= image.blobs
@@ -54,21 +61,26 @@ class Images:
     async def find_manifest_copy(self, location: Any) -> Any:
         return SimpleNamespace(data=self.blobs[location.reference], media_type="")
 
-    async def find_copy(self, location: Any) -> Any:
-        self.reads += 1
-        return SimpleNamespace(content=SimpleNamespace(size=len(self.blobs[location.digest])), digest=location.digest)
+    async def find_copy(self, location: Any) -> Found:
+        if location.digest not in self.blobs:
+            raise ContentUnknown(f"no node has {location.digest}")
+        size = len(self.blobs[location.digest])
+        return Found(
+            Content(ContentKey.of_digest(location.digest), location.digest, size, Stat(size, None), None), None
+        )
 
     @asynccontextmanager
-    async def reading(self, found: Any, _wanted: object) -> AsyncIterator[Any]:
-        async def slices(_wanted: object) -> AsyncIterator[Slice]:
+    async def reading(self, found: Found, _wanted: object) -> AsyncIterator[Any]:
+        async def slices(wanted: ByteRange) -> AsyncIterator[Slice]:
+            self.reads.append((found.content.digest, wanted))
             with tempfile.TemporaryFile(buffering=0) as file:
-                size = file.write(self.blobs[found.digest])
-                yield Slice(OpenFile(os.dup(file.fileno())), 0, size, SourceKind.PEER)
+                file.write(self.blobs[found.content.digest])
+                yield Slice(OpenFile(os.dup(file.fileno())), wanted.start, len(wanted), SourceKind.PEER)
 
         yield SimpleNamespace(slices=slices)
 
-    async def pull(self, job: object) -> None:
-        self.jobs.append(job)
+    def furthest_read(self, digest: object) -> int:
+        return max((span.stop for one, span in self.reads if one == digest), default=0)
 
 
 @dataclass
@@ -101,15 +113,18 @@ async def running(containerd: Containerd, folder: Path, reserve: int = RESERVE) 
         ChunkCache(folder / "cache", quota=MIB, chunk_size=MIB, threads=threads).open() as cache,
         Tasks() as tasks,
     ):
-        source = cast("Any", images)
+        copies = Copies(
+            cast("Any", images),
+            facts,
+            is_complete=lambda digest: digest not in images.incomplete,
+            is_being_pulled=lambda _: images.is_being_pulled,
+        )
         unpacker = Unpacker(
             load_settings(options, {}),
             cache,
-            source,
-            source,
-            facts,
+            copies,
             is_pulled=lambda _: False,
-            has_clients=lambda: False,
+            has_clients=lambda: images.has_clients,
             on_written=lambda _: None,
         )
         tasks.create_task(unpacker.run(), name="leases")
@@ -207,14 +222,14 @@ async def test_image_that_did_not_fit_waits_for_more_space(containerd: Container
         filler = leave(containerd, RESERVE + 10 * MIB, "filler")
         with pytest.raises(PeerdError):
             await node.unpacker.unpack(*large)
-        done = len(node.images.jobs), node.images.reads
+        reads = len(node.images.reads)
         for is_settled in (False, True, True):
             await until(
                 lambda waits=is_settled: not waits or (len(leases(containerd)), snapshots(containerd)) == (1, 1)
             )
             with pytest.raises(Unobtainable, match=r"needs about|was stopped"):
                 await node.unpacker.unpack(*large)
-        assert (len(node.images.jobs), node.images.reads) == done
+        assert len(node.images.reads) == reads
         assert (snapshots(containerd), len(leases(containerd)), node.unpacker.holds(*small)) == (1, 1, True)
         filler.unlink()
         async with asyncio.timeout(30):
@@ -223,11 +238,36 @@ async def test_image_that_did_not_fit_waits_for_more_space(containerd: Container
                     await node.unpacker.unpack(*large)
 
 
-async def test_download_needs_no_other_manifest_of_the_index(containerd: Containerd, tmp_path: Path) -> None:
+async def test_only_bytes_that_the_pull_has_received_are_requested(
+    containerd: Containerd, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(own_pulls, "STEP_BYTES_MIN", 8000)
     containerd.start()
     async with running(containerd, tmp_path) as node:
-        await node.unpacker.unpack(*node.images.add(image := build_image()))
-        assert [job.instruction.references for job in node.images.jobs] == [(f"registry.test/app@{image.manifest}",)]
+        image = build_image()
+        last = image.layers[-1]
+        node.images.is_being_pulled = True
+        node.images.incomplete.add(last)
+        node.facts.publish("received", [has_received(last, 8000), has_received(last, 16_000)])
+        work = asyncio.create_task(node.unpacker.unpack(*node.images.add(image)))
+        await until(lambda: "Committed" in containerd.ctr("snapshots", "ls").stdout and node.images.furthest_read(last))
+        assert (node.images.furthest_read(last), work.done()) == (16_000, False)
+        node.images.is_being_pulled = False
+        await work
+        assert snapshots(containerd) == 2
+
+
+async def test_without_a_pull_in_progress_nothing_is_unpacked_unless_all_layers_arrive(
+    containerd: Containerd, tmp_path: Path
+) -> None:
+    containerd.start()
+    async with running(containerd, tmp_path) as node:
+        image = build_image()
+        goal = node.images.add(image)
+        del node.images.blobs[image.layers[-1]]
+        with pytest.raises(Unobtainable, match="no node has"):
+            await node.unpacker.unpack(*goal)
+        assert [digest for digest, _ in node.images.reads].count(image.layers[0]) == 1  # Only its download.
 
 
 async def test_nothing_is_unpacked_during_a_pull(containerd: Containerd, tmp_path: Path) -> None:
@@ -235,8 +275,11 @@ async def test_nothing_is_unpacked_during_a_pull(containerd: Containerd, tmp_pat
     containerd.ctr("snapshots", "prepare", "extract-1 sha256:0")
     async with running(containerd, tmp_path) as node, Snapshots(containerd.socket, containerd.namespace) as api:
         goal, image = node.images.add(build_image())
+        node.images.has_clients = True
         work = asyncio.create_task(node.unpacker.unpack(goal, image))
         await until(lambda: node.facts.nodes(f"pulling {image.digest}"))
+        node.images.has_clients = False  # The pull only unpacks, so other nodes may use the links.
+        await until(lambda: not node.facts.nodes(f"pulling {image.digest}"))
         assert not (await asyncio.wait([work], timeout=0.3))[0]
         assert await api.leases("a") == []
         containerd.ctr("snapshots", "rm", "extract-1 sha256:0")

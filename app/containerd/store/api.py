@@ -150,6 +150,13 @@ class ContainerdApi:
         finally:
             call.cancel()
 
+    async def has(self, digest: Digest) -> bool:
+        """Whether the namespace has a blob that is not empty. Raises ContainerdUnavailable."""
+        try:
+            return bool([piece async for piece in self.read(digest, 0, 1)])
+        except BlobAbsent:
+            return False
+
     def events(self) -> AsyncGenerator[str, None]:
         """Yield the topics of events about images and content of the namespace, from now on and without end.
 

@@ -94,7 +94,7 @@ class ContainerdStore:
     ) -> None:
         self._socket = settings.containerd_socket
         self._namespace = settings.containerd_namespace
-        self._rule = ShareRule(frozenset(one.name for one in settings.hosts), settings.share_filter)
+        self.rule = ShareRule(frozenset(one.name for one in settings.hosts), settings.share_filter)
         self._executor = executor
         self._config = settings.containerd_config
         self._content_dir = settings.containerd_content_dir
@@ -125,7 +125,7 @@ class ContainerdStore:
     @contextmanager
     def following_pulls(self, follower: Callable[[Pull], None]) -> Iterator[None]:
         """Have a function called on the event loop with each pull that begins and ends within this block."""
-        finder = PullFinder(self._rule, since=time.time())
+        finder = PullFinder(self.rule, since=time.time())
         self._pull_followers[finder] = follower
         try:
             yield
@@ -396,7 +396,7 @@ class ContainerdStore:
         while True:
             excluded = self._corrupt | self._unreadable
             held = {digest: blob for digest, blob in listed.items() if digest not in excluded}
-            inventory = await take_inventory(images, held, self._rule, self._children_of)
+            inventory = await take_inventory(images, held, self.rule, self._children_of)
             # A manifest that was read for the first time may have been corrupt or missing.
             if (self._corrupt | self._unreadable).isdisjoint(inventory.blobs):
                 break
@@ -404,7 +404,7 @@ class ContainerdStore:
         for finder, follower in list(self._pull_followers.items()):
             for pull in await finder.new_pulls(Listing(images, listed, self._children_of, api.snapshot)):
                 follower(pull)
-        self.unmirrored = await find_unmirrored(images, held, self._rule, self._children_of)
+        self.unmirrored = await find_unmirrored(images, held, self.rule, self._children_of)
         self._on_listed(self.unmirrored)
 
     async def _children_of(self, descriptor: BlobDescriptor) -> tuple[BlobDescriptor, ...]:
