@@ -26,8 +26,9 @@ LAYER = Layer(BLOB, BLOB.digest, BLOB.digest, None)
 
 
 async def pieces(data: bytes) -> AsyncIterator[bytes]:
-    yield data[:100]
-    yield data[100:]
+    """More pieces than are sent ahead of containerd's answers."""
+    for start in range(0, len(data), 3000):
+        yield data[start : start + 3000]
 
 
 async def unpack(api: Snapshots, layer: Layer, data: bytes = TAR) -> None:

@@ -37,6 +37,9 @@ from when on a subscription is active."""
 BUSY_SECONDS = 1.0
 """How long it counts despite events, if it shows a pull. That has several for each layer."""
 
+WRITES_AHEAD = 4
+"""containerd answers each piece of a blob. This many are sent before the first answer is read, so both sides work."""
+
 _OWNER_LABEL = "peerd/node"
 
 
@@ -149,16 +152,23 @@ class Snapshots(ContainerdApi):
         async def send(request: content_pb2.WriteContentRequest) -> None:
             with suppress(asyncio.InvalidStateError):  # The call has ended, and reading raises the reason.
                 await call.write(request)
-            await call.read()
 
         try:
             with self._calling():
                 await send(first)
+                await call.read()
                 offset = 0
+                unanswered = 0
                 async for piece in pieces:
                     await send(content_pb2.WriteContentRequest(action=content_pb2.WRITE, offset=offset, data=piece))
                     offset += len(piece)
+                    if unanswered < WRITES_AHEAD:
+                        unanswered += 1
+                    else:
+                        await call.read()
                 await send(content_pb2.WriteContentRequest(action=content_pb2.COMMIT, offset=offset))
+                for _ in range(unanswered + 1):
+                    await call.read()
         except AlreadyExists:
             return False
         finally:
