@@ -257,9 +257,10 @@ class _ClusterView:
 
     def near_holders(self, chunk: int) -> Iterator[str]:
         offset = chunk * self._chunk_size
+        lacking = self._peers.bitfields.lacking(self.name, chunk)
         # A node that this one follows has received more since it last reported.
-        lacking = set() if self.content.is_following else self._peers.bitfields.lacking(self.name, chunk)
-        yield from self._holders(lambda key: advertised.stretch(key, offset), lacking)
+        skipped = set() if self.content.is_following else lacking
+        yield from self._holders(lambda key: advertised.stretch(key, offset), skipped)
         # A report is usually newer than the filter. But it may be from a download that has ended long ago.
         yield from (name for name in self._holders(advertised.whole, ()) if name in lacking)
 

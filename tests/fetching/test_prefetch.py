@@ -43,7 +43,7 @@ class NeverReady:
 
 
 @asynccontextmanager
-async def prefetching(tmp_path: Path, pause: Pause, *, whole: bool) -> AsyncIterator[NeverReady]:
+async def prefetching(tmp_path: Path, pause: Pause, *, whole: bool, is_following: bool = False) -> AsyncIterator[NeverReady]:
     source, meta = NeverReady(), Meta(ContentKey("url:test"), 64 * CHUNK, CHUNK)
     Layout(tmp_path).prepare()
     clock = asyncio.get_running_loop().time
@@ -62,10 +62,16 @@ async def prefetching(tmp_path: Path, pause: Pause, *, whole: bool) -> AsyncIter
             limits=no_limits(tasks),
         )
         prefetcher = Prefetcher(cache, flights, source, tasks=tasks, enabled=True, pause=pause)
-        assert prefetcher.read(
-            Content(meta.key, None, meta.size, Stat(meta.size, None), UPSTREAM), entry, 0, whole=whole
-        )
+        content = Content(meta.key, None, meta.size, Stat(meta.size, None), UPSTREAM, is_following=is_following)
+        assert prefetcher.read(content, entry, 0, whole=whole) != is_following
         yield source
+
+
+@in_virtual_time
+async def test_nothing_is_prefetched_while_another_nodes_download_is_followed(tmp_path: Path) -> None:
+    async with prefetching(tmp_path, Pause(), whole=False, is_following=True) as source:
+        await asyncio.sleep(SECONDS)
+    assert source.requests == 0
 
 
 @in_virtual_time

@@ -1,0 +1,42 @@
+"""Tests of a node that copies parts of a blob from another, which is still downloading it."""
+
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import replace
+
+import pytest
+
+from app.cache import advertised
+from app.content.source import Want
+from app.swarm.client import PeerOffer
+from peerd_gossip import key_hash
+from tests.swarm.one_node import CONTENT, SwarmSetup
+
+FOLLOWED = replace(CONTENT, location=None, is_following=True)
+
+
+@pytest.fixture
+def setup() -> Iterator[SwarmSetup]:
+    with ThreadPoolExecutor(1) as executor:
+        setup = SwarmSetup(executor)
+        setup.gossip.others = setup.nodes[1:]
+        yield setup
+
+
+def test_follower_sends_no_bit_field_that_would_make_it_part_of_a_crowd(setup: SwarmSetup) -> None:
+    setup.bitfields.learn(CONTENT.key.text, setup.nodes[1].name, 0b11)
+    want = Want(awaited=True)
+    want.own_chunks = lambda: 0b01
+    offers = [next(setup.swarm.offers(content, 1, want)) for content in (CONTENT, FOLLOWED)]
+    assert [bool(offer.request.held) for offer in offers if isinstance(offer, PeerOffer)] == [True, False]
+
+
+@pytest.mark.parametrize("key", [advertised.stretch(CONTENT.key, 0), advertised.whole(CONTENT.key)])
+def test_follower_asks_a_node_that_has_earlier_reported_to_lack_the_chunk(
+    setup: SwarmSetup, key: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for node in setup.gossip.others:  # One of them is asked anyway, as the chunk's former home.
+        setup.bitfields.learn(CONTENT.key.text, node.name, 0b01)
+    monkeypatch.setattr(setup.gossip, "holders", lambda hashed: setup.gossip.others if hashed == key_hash(key) else [])
+    asked = {offer.name for offer in setup.swarm.offers(FOLLOWED, 1, Want(awaited=True))}
+    assert asked == {node.name for node in setup.gossip.others}
