@@ -54,8 +54,8 @@ peerd:
   # --keep-grace: how long a node that keeps a copy may be gone before another takes its place. Empty: 1m.
   keepGrace: null
 
-  # --prepare: unpack the next version of an image when another node pulls it (docs/rolling-updates.md). true for all repositories, or
-  # a list of patterns, e.g. [ghcr.io/acme/*].
+  # --prepare: unpack the next version of an image when another node pulls it (docs/rolling-updates.md). true for all
+  # repositories, or a list of patterns, e.g. [ghcr.io/acme/*].
   prepare: null
 
   # Keeps other pods off a new node until peerd serves there. Your node pools must set the taint: see docs/kubernetes.md.

@@ -43,7 +43,9 @@ class NeverReady:
 
 
 @asynccontextmanager
-async def prefetching(tmp_path: Path, pause: Pause, *, whole: bool, is_following: bool = False) -> AsyncIterator[NeverReady]:
+async def prefetching(
+    tmp_path: Path, pause: Pause, *, whole: bool, is_following: bool = False
+) -> AsyncIterator[NeverReady]:
     source, meta = NeverReady(), Meta(ContentKey("url:test"), 64 * CHUNK, CHUNK)
     Layout(tmp_path).prepare()
     clock = asyncio.get_running_loop().time
