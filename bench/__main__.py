@@ -1,6 +1,6 @@
 """Runs benchmarks, and replaces their tables in docs/benchmarks.md.
 
-    python -m bench                 run all, in about 70 minutes
+    python -m bench                 run all, in about 80 minutes
     python -m bench memory gossip   run these
     python -m bench --list
 
@@ -35,6 +35,8 @@ BENCHMARKS = {
     "overlaybd": "the reads of a container's start through /blobs, compared with overlaybd without a proxy",
     "models": "eight nodes that load a model at the same time",
     "topspeed": "one cold node that reads a large blob from a peer and from upstream",
+    "serial_work": "the work of a node that only one core can do at a time",
+    "slow_disk": "a large image and a model, with the chart's memory limit and a slow disk",
     "dataplane": "reads from the cache, compared with nginx and Go's net/http",
     "consent": "the cost of checking who may read a private blob",
     "memory": "peak memory of a node while it serves a large file",

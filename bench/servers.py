@@ -26,7 +26,7 @@ _READY_SECONDS = 60
 
 
 class Missing(Exception):
-    """A program for a comparison is not installed."""
+    """This machine lacks a program or a feature of the kernel that a measurement needs."""
 
 
 def free_port() -> int:

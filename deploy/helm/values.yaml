@@ -194,6 +194,7 @@ peerd:
   extraVolumeMounts: []
 
   # A CPU limit would only slow pulls down. Page cache counts towards the memory limit, but the kernel frees it when needed.
+  # To serve large models from memory, raise the request and the limit together: see docs/sizing.md.
   resources:
     requests:
       cpu: 100m

@@ -55,6 +55,7 @@ class Containerd:
         hosts_dir: its folder of mirror files for pulls by a kubelet; None to disable the CRI plugin.
         programs: of one release; None for Debian's.
         images: further settings for pulls by a kubelet, as lines of TOML.
+        parent: where its folders are created; None for the folder of temporary files.
     """
 
     namespace = "k8s.io"
@@ -66,10 +67,11 @@ class Containerd:
         *,
         programs: Programs | None = None,
         images: str = "",
+        parent: Path | None = None,
     ) -> None:
         need_root()
         self.programs = programs or containerd_1()
-        self.folder = Path(tempfile.mkdtemp(prefix="peerd-ctd-"))
+        self.folder = Path(tempfile.mkdtemp(prefix="peerd-ctd-", dir=parent))
         self.socket = self.folder / "sock"
         self.content_dir = self.folder / "root" / "io.containerd.content.v1.content"
         self.config = self.folder / "config.toml"

@@ -76,7 +76,7 @@ class Hub:
         before: called with the target and the token of each request. It may wait, or return a status for the response.
     """
 
-    def __init__(self, host: str = "127.0.0.1") -> None:
+    def __init__(self, host: str = "127.0.0.1", port: int = 0) -> None:
         self.repositories: dict[str, Repository] = {}
         self.requests: list[tuple[str, str, str | None]] = []
         self.sent: Counter[str] = Counter()
@@ -92,7 +92,7 @@ class Hub:
         self.fetch_seconds: dict[str, float] = {}
         self.fetched_at: dict[str, float] = {}
         self.before: Callable[[str, str | None], int | None] = lambda _target, _token: None
-        self.address = host, 0
+        self.address = host, port
         self.start()
 
     @property

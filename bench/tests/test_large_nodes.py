@@ -1,0 +1,85 @@
+"""The benchmarks of a slow disk and of serial work, at tiny sizes."""
+
+import os
+import subprocess
+import sys
+import time
+from pathlib import Path
+
+import pytest
+
+from bench.memory_limit import memory_group
+from bench.servers import Missing
+from bench.slow_disk import CHART_LIMIT_MIB, MIB
+from bench.throttled_disk import throttled_disk
+from tests.containerd.releases import containerd_1
+from tests.helm.chart import VALUES
+from tests.support.commands import completed
+from tests.support.needs import installed, need_root
+
+ROOT = Path(__file__).parents[2]
+
+
+def table_of(*command: str) -> dict[str, list[str]]:
+    """Run a benchmark, whose goals do not apply at this size. Returns the cells of each row by its name."""
+    result = completed([sys.executable, "-m", *command], cwd=ROOT, timeout=300)
+    if "cannot measure on this machine" in result.stderr:
+        pytest.skip(result.stderr.splitlines()[-1])
+    lines = [line.strip("|").split("|") for line in result.stdout.splitlines() if line.startswith("|")]
+    assert lines, result.stdout + result.stderr
+    return {name.strip(" *"): [cell.strip() for cell in cells] for name, *cells in lines[2:]}
+
+
+def number(cell: str) -> float:
+    return float(cell.split(maxsplit=1)[0])
+
+
+def test_limit_is_that_of_the_chart() -> None:
+    assert VALUES["peerd"]["resources"]["limits"]["memory"] == f"{CHART_LIMIT_MIB // 1024}Gi"
+
+
+def test_slow_disk_counts_each_copy() -> None:
+    need_root()
+    containerd_1()
+    installed("curl", "curl")
+    rows = table_of("bench.slow_disk", "--size", "8", "--limit", "500")
+    copies = {name: number(cells[2]) // 8 for name, cells in rows.items()}
+    assert len(copies) == 8
+    assert copies["image, without peerd"] >= 2, "the layers and their files"
+    assert copies["model, without peerd"] == 1
+    assert copies["model, 500 MiB"] == 2, "the cache and the pod"
+    assert copies["model in a second pod, 508 MiB"] == 1
+    assert number(rows["model, 500 MiB"][4]) > 20, "the node runs in the cgroup"
+
+
+def test_memory_limit_sends_a_file_through_the_throttled_disk(tmp_path: Path) -> None:
+    need_root()
+    try:
+        with memory_group() as memory, throttled_disk(tmp_path, 256 * MIB, 100 * MIB) as disk:
+            memory.limit(32 * MIB)
+            file = disk.root / "file"
+            data = os.urandom(48 * MIB)
+            began = time.monotonic()
+            with file.open("wb") as output:
+                output.write(data)
+                os.fsync(output.fileno())
+                os.posix_fadvise(output.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+            cat = memory.launcher(tmp_path / "cat", "cat")
+            for _ in range(2):
+                assert subprocess.run([cat, file], check=True, capture_output=True).stdout == data
+            traffic = disk.traffic()
+            assert traffic.written >= len(data)
+            assert traffic.read >= len(data) + 16 * MIB, "the second reader finds at most the limit in memory"
+            assert time.monotonic() - began >= 0.8, "112 MiB at 100 MiB/s, without what idle time makes up for"
+    except Missing as error:
+        pytest.skip(str(error))
+    assert not memory.folder.exists()
+    assert not disk.root.is_mount()
+
+
+def test_downloads_hold_the_lock_for_receiving_longer_than_cached_reads() -> None:
+    need_root()
+    installed("nginx", "nginx-light")
+    rows = table_of("bench.serial_work", "--size", "8", "--rounds", "1")
+    upstream, peer, cached, expired = (number(locked) for _, _, locked in rows.values())
+    assert min(upstream, peer) > max(cached, expired)
