@@ -16,6 +16,7 @@ No node is in charge, and nodes need not agree. Each has its own view:
     lease       a home's permission to take the next step: to ask the next home, or after the last one, upstream. The
                 first node that asks gets it. It is only in the home's memory, and never expires.
     ranking     how fast, busy and reliable each peer has been lately.
+    deadline    2 s for a response. Nodes that are silent one after the other share it.
     delays      how late responses are in general. All time-outs grow with that, because slow is not dead.
 
 For each chunk, a `SourceSelector` asks holders, then the home, and with all leases upstream. The replies move it:

@@ -175,14 +175,13 @@ class Swarm:
             # Choose at random, regardless of earlier behaviour: only nodes that are currently avoided are left.
             for name in self._rng.sample(held, min(len(held), RETRY_NODES)):
                 if (member := self._peers.gossip.member(name)) is not None:
-                    yield PeerOffer(
-                        self._peers, view.request(member, chunk, self._peers.ranking.answer_seconds()), delay=delay
-                    )
+                    request = view.request(member, chunk, self._peers.ranking.answer_seconds(member))
+                    yield PeerOffer(self._peers, request, delay=delay)
 
     def _offer(self, step: Ask, view: "_ClusterView", selector: SourceSelector) -> PeerOffer | None:
         if (member := self._peers.gossip.member(step.member)) is None:
             return None
-        seconds = self._peers.ranking.answer_seconds(selector.silent_seconds(member.name))
+        seconds = min(selector.deadline.seconds_for(member.name), self._peers.ranking.answer_seconds(member))
         without = selector.without() if step.role is Role.HOME else None
         request = view.request(member, selector.chunk, seconds, without)
         # From another zone, a run would bring chunks whose leases for this zone other nodes may get.

@@ -384,8 +384,9 @@ class Node:
             self._process.after_request(self._process.after_handshake, travel)
 
     def _begin(self, flight: Flight, server: "Node", role: Role, without: frozenset[str] = frozenset()) -> Request:
-        used_seconds = 0.0 if flight.selector is None else flight.selector.silent_seconds(server.member.name)
-        answer_seconds = self.ranking.answer_seconds(used_seconds)
+        answer_seconds = self.ranking.answer_seconds(server.member)
+        if flight.selector is not None:
+            answer_seconds = min(answer_seconds, flight.selector.deadline.seconds_for(server.member.name))
         watch = Watch(CHUNK_SIZE_BYTES, self.ranking.usual_seconds(CHUNK_SIZE_BYTES), self._events.now, answer_seconds)
         request = Request(self, server, flight, role, self._events.now, without, watch)
         flight.request, request.is_awaited = request, flight.want.awaited
@@ -422,8 +423,7 @@ class Node:
                 if selector is not None and (other := selector.instead_of(request.server.member.name)) is not None:
                     self._cluster.left()
                     self._is_over(request)
-                    silent_seconds = request.watch.waited if received is None else 0.0
-                    self._go_on(request, Reply(ReplyKind.BUSY, [other], silent_seconds=silent_seconds))
+                    self._go_on(request, Reply(ReplyKind.BUSY, [other], silent_seconds=request.watch.silent))
             case RequestState.ON_TIME:
                 pass
 
@@ -447,6 +447,7 @@ class Node:
             else:
                 self.ranking.failed(member)
             self.bitfields.forget(name, member.name)
+            reply = Reply(answer, silent_seconds=request.watch.silent)
         else:
             bits, uploads = status
             self._delays.add(self._events.now - request.sent_at - request.held_seconds)
@@ -456,7 +457,8 @@ class Node:
                 self.bitfields.learn(name, member.name, bits)
             elif answer is ReplyKind.LACKS:
                 self.ranking.denied(member, name)
-        self._go_on(request, Reply(answer, alternates, received, request.held_seconds))
+            reply = Reply(answer, alternates, received, request.held_seconds)
+        self._go_on(request, reply)
 
     def _go_on(self, request: Request, reply: Reply) -> None:
         flight = request.flight

@@ -10,54 +10,78 @@ import pytest
 from app.content.key import ContentKey
 from app.observability.metrics import Metrics
 from app.swarm.client.peers import ASKED_MAX, Peers
-from app.swarm.policy import Ask, Delays, Reply, ReplyKind
+from app.swarm.policy import Ask, Delays, Reply, ReplyKind, Role
 from app.swarm.policy.bitfields import Bitfields
-from app.swarm.policy.ranking import ANSWER_SECONDS_MIN, SILENCE_SHARE, Ranking
-from app.swarm.policy.watch import ANSWER_SECONDS, RequestState, Watch
+from app.swarm.policy.deadline import ANSWER_SECONDS, ANSWER_SECONDS_MIN, Deadline
+from app.swarm.policy.ranking import SILENT_SECONDS, Ranking
+from app.swarm.policy.source_selection import SourceSelector
+from app.swarm.policy.watch import CHECK_SECONDS, RequestState, Watch
 from app.swarm.server.peer_listener import COMING_SECONDS
 from peerd_gossip import Member
 from tests.support.clock import Clock
 from tests.swarm.members import Gossip, members
-from tests.swarm.views import FakeView, seen_from, selector
+from tests.swarm.views import HASH, FakeView, seen_from, selector
 
 
-def test_consecutive_silent_nodes_get_shorter_time_outs() -> None:
-    ranking = Ranking(Clock(), random.Random(1))
+def wait_in_vain(asking: SourceSelector, member: str, usual: float | None) -> Reply:
+    """Watch the request to a frozen node on virtual time, as `PeerOffer` does."""
+    watch = Watch(1 << 20, usual, 0.0, asking.deadline.seconds_for(member))
+    while (state := watch.check(None, watch.checked_at + watch.interval)) is not RequestState.STALLED:
+        if state is RequestState.SLOW and (other := asking.instead_of(member)):
+            return Reply(ReplyKind.BUSY, [other], silent_seconds=watch.silent)
+    return Reply(ReplyKind.FAILED, silent_seconds=watch.silent)
+
+
+@pytest.mark.parametrize("usual", [None, 0.01, 0.2, 2.0])
+@pytest.mark.parametrize("is_home_frozen", [False, True], ids=["home responds", "home is a holder"])
+@pytest.mark.parametrize("count", [1, 2, 3])
+def test_frozen_holders_share_one_deadline(count: int, is_home_frozen: bool, usual: float | None) -> None:
+    nodes = members(4 if is_home_frozen else 5)
+    order = seen_from(nodes[0], nodes).members.order(HASH, zone=None)
+    *others, me = order
+    frozen = [one.name for one in (others if is_home_frozen else others[1:])][:count]
+    asking = selector(FakeView(seen_from(me, nodes), known=frozen))
     waited = 0.0
-    for member in members(6):
-        waited += ranking.answer_seconds()
-        ranking.silent(member)
-    assert waited < 2 * ANSWER_SECONDS
-    ranking.served(members(7)[6])
-    assert ranking.answer_seconds() == ANSWER_SECONDS
-
-
-@pytest.mark.parametrize("usual", [None, 0.01])
-@pytest.mark.parametrize(("count", "seconds"), [(1, 2.05), (3, 2.65)])
-def test_frozen_holders_share_one_time_out(count: int, seconds: float, usual: float | None) -> None:
-    me, *frozen = nodes = members(1 + count)
-    by_name, clock = {one.name: one for one in frozen}, Clock()
-    ranking, began = Ranking(clock, random.Random(1)), clock.now
-    asking = selector(FakeView(seen_from(me, nodes), known=list(by_name)))
     while isinstance(step := asking.next(), Ask):
-        watch = Watch(1 << 20, usual, clock.now, ranking.answer_seconds(asking.silent_seconds(step.member)))
-        reply = None
-        while reply is None:
-            clock.now += watch.interval
-            if (verdict := watch.check(None, clock.now)) is RequestState.STALLED:
-                ranking.silent(by_name[step.member])
-                reply = Reply()
-            elif verdict is RequestState.SLOW and (other := asking.instead_of(step.member)):
-                reply = Reply(ReplyKind.BUSY, [other], silent_seconds=watch.waited)
+        if step.member in frozen:
+            reply = wait_in_vain(asking, step.member, usual)
+        else:
+            reply = Reply(ReplyKind.LEASE if step.role is Role.HOME else ReplyKind.LACKS)
+        waited += step.delay + reply.silent_seconds
         asking.answered(step.member, reply)
-        assert clock.now - began <= seconds
+    assert ANSWER_SECONDS - 2 * CHECK_SECONDS <= waited < 2.4
 
 
-def test_parallel_requests_to_one_silent_node_count_once() -> None:
+def test_a_response_renews_the_deadline_except_for_silent_nodes() -> None:
+    deadline = Deadline()
+    deadline.left("slow", 0.5)
+    deadline.failed("frozen", 1.0)
+    assert deadline.seconds_for("home") == ANSWER_SECONDS_MIN
+    deadline.responded("home")
+    assert deadline.seconds_for("lease holder") == ANSWER_SECONDS
+    assert deadline.seconds_for("slow") == ANSWER_SECONDS - 1.5
+    deadline.responded("slow")
+    assert deadline.seconds_for("slow") == ANSWER_SECONDS
+
+
+def test_a_silent_node_does_not_cost_the_next_chunk_another_deadline() -> None:
     ranking = Ranking(Clock(), random.Random(1))
-    for _ in range(8):
-        ranking.silent(members(1)[0])
-    assert ranking.answer_seconds() == ANSWER_SECONDS * SILENCE_SHARE
+    silent, other = members(2)
+    ranking.silent(silent)
+    assert (ranking.answer_seconds(silent), ranking.answer_seconds(other)) == (ANSWER_SECONDS_MIN, ANSWER_SECONDS)
+    ranking.served(other)
+    assert ranking.answer_seconds(silent) == ANSWER_SECONDS
+
+
+def test_short_time_outs_do_not_prolong_themselves() -> None:
+    """Behind a full link, no response arrives within the short one."""
+    clock = Clock()
+    ranking = Ranking(clock, random.Random(1))
+    (peer,) = members(1)
+    for _ in range(4):
+        ranking.silent(peer)
+        clock.now += SILENT_SECONDS / 4
+    assert ranking.answer_seconds(peer) == ANSWER_SECONDS
 
 
 def test_a_node_that_hashes_a_blob_answers_before_the_shortest_time_out() -> None:

@@ -67,16 +67,15 @@ async def fails(_lane: Lane) -> None:
 
 
 @pytest.mark.parametrize(
-    ("script", "span", "was_silent"),
-    [(hangs, CHUNK, True), (sends(SIZE // 2, hangs), CHUNK, False), (sends(SIZE * 3 // 2, hangs), RUN, False)],
+    ("script", "span"),
+    [(hangs, CHUNK), (sends(SIZE // 2, hangs), CHUNK), (sends(SIZE * 3 // 2, hangs), RUN)],
     ids=["before its response", "within a chunk", "within a run"],
 )
-async def test_a_slow_node_is_left_for_another(script: Script, span: ByteRange, was_silent: bool) -> None:
+async def test_a_slow_node_is_left_for_another(script: Script, span: ByteRange) -> None:
     offer = offer_of(script)
     with pytest.raises(SourceUnavailable, match="is slow"):
         await offer.fetch(span, BufferSink())
     assert (offer.reply.answer, offer.reply.alternates) == (ReplyKind.BUSY, [OTHER.name])
-    assert bool(offer.reply.silent_seconds) is was_silent
     assert offer.peers.ranking.order([ASKED, OTHER], "content", zone="") == [OTHER, ASKED], "slow is not dead"
 
 
@@ -96,6 +95,7 @@ async def test_a_stalled_node_is_dropped_even_without_another() -> None:
     with pytest.raises(SourceUnavailable, match="sent no data"):
         await offer.fetch(CHUNK, BufferSink())
     assert (offer.reply.answer, offer.peers.ranking.failing()) == (ReplyKind.FAILED, {ASKED.name})
+    assert offer.reply.silent_seconds > 0, "the next node shares the deadline"
 
 
 async def test_a_node_is_not_slow_while_this_one_does_not_read() -> None:

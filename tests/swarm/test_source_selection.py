@@ -254,9 +254,6 @@ def test_a_slow_node_is_left_once_for_another_holder() -> None:
     assert asking.next() == Ask(other, Role.HOLDER)
     assert asking.instead_of(other) is None, "the only other holder was slow too"
     assert asking.instead_of(slow.member) is None
-    assert (asking.silent_seconds(slow.member), asking.silent_seconds(other)) == (0.5, 0.5)
-    asking.answered(other, Reply(ReplyKind.COMING))
-    assert (asking.silent_seconds(slow.member), asking.silent_seconds(other)) == (0.5, 0)
 
 
 def test_only_two_slow_nodes_are_left_for_a_chunk() -> None:

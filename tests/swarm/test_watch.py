@@ -4,8 +4,8 @@ from collections.abc import Callable, Sequence
 
 import pytest
 
+from app.swarm.policy.deadline import ANSWER_SECONDS
 from app.swarm.policy.watch import (
-    ANSWER_SECONDS,
     CHECK_SECONDS,
     CHECK_SECONDS_MAX,
     SLOW_SECONDS_MIN,

@@ -111,6 +111,7 @@ class PeerOffer(NodeOffer):
         received = self._arrived - chunks * size if lane.has_answered else None
         held = request.wait_seconds if received is None else 0.0
         verdict = self._watch.check(received, now, peers.delays.timeout(), held)
+        self.reply = Reply(ReplyKind.FAILED, silent_seconds=self._watch.silent)  # Also if the connection fails now.
         if verdict is RequestState.STALLED:
             peers.ranking.silent(request.member)
             peers.bitfields.forget(request.content, self.name)
@@ -121,5 +122,5 @@ class PeerOffer(NodeOffer):
             peers.ranking.lags(request.member, received or 0, self._watch.waited)
         if (other := self.another()) is not None:
             peers.metrics.hedged.inc()
-            self.reply = Reply(ReplyKind.BUSY, [other], silent_seconds=self._watch.waited if received is None else 0.0)
+            self.reply = Reply(ReplyKind.BUSY, [other], silent_seconds=self._watch.silent)
         return other is not None

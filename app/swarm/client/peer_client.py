@@ -26,8 +26,8 @@ from app.http1 import Connection, Pool, Response, ask
 from app.server.certificates import Certificates
 from app.swarm import protocol
 from app.swarm.policy import Delays, Reply, ReplyKind
+from app.swarm.policy.deadline import ANSWER_SECONDS
 from app.swarm.policy.delays import CONNECT_SECONDS_MAX
-from app.swarm.policy.watch import ANSWER_SECONDS
 from peerd_gossip import Member
 
 log = logging.getLogger(__name__)

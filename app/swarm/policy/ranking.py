@@ -13,7 +13,7 @@ from typing import NamedTuple
 
 from cachetools import FIFOCache, TTLCache
 
-from app.swarm.policy.watch import ANSWER_SECONDS
+from app.swarm.policy.deadline import ANSWER_SECONDS, ANSWER_SECONDS_MIN
 from peerd_gossip import Member
 
 FAILURE_SECONDS = 2.0
@@ -55,10 +55,9 @@ LOAD_SECONDS = 0.2
 OWN_WEIGHT = 2
 """Weight of this node's own requests to the other node, which did not know of them when it reported its load."""
 
-SILENCE_SHARE = 0.25
-ANSWER_SECONDS_MIN = 0.25
-"""Nodes of a failed rack or zone time out one after the other. Each consecutive one gets only SILENCE_SHARE of the
-previous time-out, but at least ANSWER_SECONDS_MIN, so that a few of them together take little longer than one."""
+SILENT_SECONDS = 8.0
+"""For this time, a node that has missed a deadline does not get a full one again, unless any node responds meanwhile.
+By then, gossip has reported a dead node."""
 
 LOADS_KEPT_MAX = 64
 FAILED_KEPT_MAX = 256
@@ -95,7 +94,7 @@ class Ranking:
         self._sampled_at = -math.inf
         self._loads: FIFOCache[str, _Load] = FIFOCache(LOADS_KEPT_MAX)
         self._usual_load = 0.0
-        self._silent_in_a_row = 0
+        self._silent: TTLCache[str, None] = TTLCache(FAILED_KEPT_MAX, SILENT_SECONDS, timer=clock)
 
     def order(self, members: Iterable[Member], what: Hashable, *, zone: str, across: bool = True) -> list[Member]:
         """Return the best nodes to ask for `what`, the best first. Nodes of other zones come last, or not at all."""
@@ -123,7 +122,7 @@ class Ranking:
     def served(self, member: Member) -> None:
         """The node sent what was requested, or correctly reported that it does not have it."""
         self._failures.pop(member.name, None)
-        self._silent_in_a_row = 0
+        self._silent.clear()
 
     def reported_load(self, member: Member, uploads: int) -> None:
         """The node reported how many chunks it is sending or about to send."""
@@ -180,14 +179,13 @@ class Ranking:
         self._failures[member.name] = _Failures(times + 1, self._clock() + seconds)
 
     def silent(self, member: Member) -> None:
-        """The node did not respond in time. Requests that were in flight together count once."""
-        if member.name not in self.failing():
-            self._silent_in_a_row += 1
+        """The node did not respond in time."""
+        self._silent.setdefault(member.name, None)
         self.failed(member)
 
-    def answer_seconds(self, used: float = 0.0) -> float:
-        """Return the time-out for the beginning of the next node's response, of which it has `used` some before."""
-        return max(ANSWER_SECONDS * SILENCE_SHARE ** min(self._silent_in_a_row, 8) - used, ANSWER_SECONDS_MIN)
+    def answer_seconds(self, member: Member) -> float:
+        """Return how long the node may take at most to begin a response."""
+        return ANSWER_SECONDS_MIN if member.name in self._silent else ANSWER_SECONDS
 
     def sent_false_data(self, member: Member) -> None:
         """The node sent false data."""

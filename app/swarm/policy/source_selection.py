@@ -30,6 +30,7 @@ from dataclasses import dataclass, field
 from enum import Enum
 from typing import Protocol
 
+from app.swarm.policy.deadline import Deadline
 from app.swarm.policy.home import Roster
 
 LEFT_MAX = 2
@@ -119,7 +120,7 @@ class Reply:
         chunks: which chunks of the blob it has.
         uploads: how many chunks it is sending or about to send.
         leased_until: up to which position it has granted leases.
-        silent_seconds: how long it had been silent when this node left it for another.
+        silent_seconds: how long it had been silent when the request ended.
     """
 
     answer: ReplyKind = ReplyKind.FAILED
@@ -229,6 +230,7 @@ class SourceSelector:
         timeout_min: returns `Delays.timeout`.
         others: returns how many other nodes fetch the blob.
         is_occupied: see `Ranking.is_occupied`.
+        deadline: has the time-out for the next request.
     """
 
     view: ClusterView
@@ -241,15 +243,15 @@ class SourceSelector:
     timeout_min: Callable[[], float] = lambda: 0.0
     others: Callable[[], int] = lambda: 0
     is_occupied: Callable[[str], bool] = lambda _member: False
+    deadline: Deadline = field(default_factory=Deadline)
     # Leases: the homes that have granted one to this node, and the nodes that have one instead, by home.
     _leases_of: set[str] = field(default_factory=set)
     _lease_holders: dict[str, str] = field(default_factory=dict)
     _far_lease_holder: str | None = None
-    # Nodes that failed, and those that were left for being slow, with the seconds for which they had been silent.
+    # Nodes that failed, and those that were left for being slow.
     _failed: frozenset[str] = frozenset()
     _homes_failed: int = 0
-    _left: dict[str, float] = field(default_factory=dict)
-    _silence: float = 0.0
+    _left: set[str] = field(default_factory=set)
     # Rounds and time.
     _round: _Round = field(default_factory=_Round)
     _rounds: int = 0
@@ -308,16 +310,9 @@ class SourceSelector:
         for find in (self.view.known_holders, self.view.whole_holders):
             others = (member for member in find(self.chunk) if member not in unfit)
             for member in self.view.in_order(others, across=turn is None or turn.across):
-                self._left[slow] = 0.0
+                self._left.add(slow)
                 return member
         return None
-
-    def silent_seconds(self, member: str) -> float:
-        """How much of a node's time-out is used up: by itself, or by silent nodes that were left since the last answer.
-
-        Nodes that freeze together so share one time-out.
-        """
-        return max(self._left.get(member, 0.0), self._silence)
 
     def answered(self, member: str, reply: Reply) -> None:
         """Process the reply of a node that did not send the chunk."""
@@ -353,11 +348,12 @@ class SourceSelector:
                 self.failed(member)
 
     def _note_silence(self, member: str, reply: Reply) -> None:
-        if reply.silent_seconds:
-            self._left[member] = reply.silent_seconds
-            self._silence += reply.silent_seconds
-        elif reply.answer is not ReplyKind.FAILED:
-            self._silence = 0.0
+        if reply.answer is ReplyKind.FAILED:
+            self.deadline.failed(member, reply.silent_seconds)
+        elif reply.silent_seconds:
+            self.deadline.left(member, reply.silent_seconds)
+        else:
+            self.deadline.responded(member)
 
     def _note_progress(self, received: int) -> None:
         if received > self._most_received:

@@ -5,7 +5,7 @@ it is left for another node that has the chunk. That one sends the whole chunk, 
 needless change takes time on this node's link and costs a TLS handshake.
 
 If no byte arrives for too long, the node has *stalled*: the request is aborted, and the node is avoided for a while.
-This limit is two seconds before the response begins, and one second after that. On slow links the second limit is up to
+This limit is the `deadline` before the response begins, and one second after that. On slow links the latter is up to
 four seconds: if many connections share a full link, one may lose several packets in a row and be silent for seconds.
 If all nodes respond late, both limits grow (`delays`).
 
@@ -17,6 +17,8 @@ overloaded. Otherwise many nodes on a busy machine would consider each other dea
 import math
 from dataclasses import dataclass
 from enum import Enum
+
+from app.swarm.policy.deadline import ANSWER_SECONDS
 
 CHECK_SECONDS = 0.1
 """Interval of the checks of a request that is late or silent."""
@@ -33,11 +35,6 @@ STALL_SECONDS = 1.0
 
 STALL_SECONDS_MAX = 4.0
 """Maximum of this limit, on slow links."""
-
-ANSWER_SECONDS = 2.0
-"""A node that does not begin to respond within this time has also stalled. The limit is longer because live nodes
-respond late on full links, and because upstream is asked for a chunk twice if the node that fetches it for all is
-considered dead."""
 
 TRICKLE_SECONDS = 10.0
 TRICKLE_BYTES_PER_S = 64 << 10
@@ -78,7 +75,7 @@ class Watch:
     """Monitors a request for `size` bytes, from its beginning at `checked_at`. All times are in seconds.
 
     `usual` is the usual duration for its size, or None if it is unknown. The response may take `answer_seconds` to
-    begin. `interval` is the time until the next check.
+    begin. `interval` is the time until the next check, and `silent` the time since the last byte.
     """
 
     size: int
@@ -87,7 +84,7 @@ class Watch:
     answer_seconds: float = ANSWER_SECONDS
     interval: float = 0.0
     waited: float = 0.0
-    _silent: float = 0.0
+    silent: float = 0.0
     _sending: float = 0.0
     _received: int | None = None
 
@@ -102,12 +99,12 @@ class Watch:
         """
         slow_after = _slow_after(self.usual)
         self._advance(received, now)
-        until_late = 0.0 if self._silent else slow_after - self.waited
+        until_late = 0.0 if self.silent else slow_after - self.waited
         self.interval = max(min(max(CHECK_SECONDS, until_late), CHECK_SECONDS_MAX), timeout_min / CHECKS_PER_TIMEOUT)
         stall_after = max(self._stall_after(slow_after), timeout_min + held)
-        if self._silent >= stall_after - CHECK_SECONDS / 2 or self._trickles(slow_after, timeout_min):
+        if self.silent >= stall_after - CHECK_SECONDS / 2 or self._trickles(slow_after, timeout_min):
             return RequestState.STALLED
-        is_half_stalled = self._silent >= stall_after / 2  # Also if no usual duration is known yet.
+        is_half_stalled = self.silent >= stall_after / 2  # Also if no usual duration is known yet.
         if is_half_stalled or self._is_slow(max(slow_after, timeout_min / SLOW_TIMES)):
             return RequestState.SLOW
         return RequestState.ON_TIME
@@ -116,7 +113,7 @@ class Watch:
         elapsed = min(now - self.checked_at, self.interval + CHECK_SECONDS)
         self.checked_at = now
         self.waited += elapsed
-        self._silent = 0.0 if received != self._received else self._silent + elapsed
+        self.silent = 0.0 if received != self._received else self.silent + elapsed
         self._received = received
         if received is not None:
             self._sending += elapsed
@@ -134,4 +131,4 @@ class Watch:
         if self.waited < late_after:
             return False
         rest = self.waited * (self.size - self._received) / self._received if self._received else math.inf
-        return max(rest, self._silent) >= REST_SHARE * late_after or self.waited >= 2 * late_after
+        return max(rest, self.silent) >= REST_SHARE * late_after or self.waited >= 2 * late_after

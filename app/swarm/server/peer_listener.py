@@ -52,7 +52,7 @@ LEASES_MAX = 1024
 COMING_SECONDS = 0.15
 """How long a node keeps a peer waiting for a blob that it is still hashing, before it answers that it is busy.
 
-Less than the shortest time that any peer waits for the first byte of a response (`ranking.ANSWER_SECONDS_MIN`).
+Less than the shortest time that any peer waits for the first byte of a response (`deadline.ANSWER_SECONDS_MIN`).
 """
 
 
