@@ -66,7 +66,7 @@ class Cluster:
             return
         peers = Peers(gossip, client, self._ranking, self._bitfields, metrics=metrics, received=download.charge)
         swarm = Swarm(peers, [shared], upstream, self._leases, chunk_size=settings.chunk_size, rng=rng, metrics=metrics)
-        self._delegate = NameDelegate(swarm.roster, client)
+        self._delegate = NameDelegate(swarm.roster, client, self._ranking.failing)
         self.witnesses = NodeWitnesses(peers, swarm.roster, client)
         self.sources = Sources(
             upstream,

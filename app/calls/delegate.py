@@ -22,7 +22,7 @@ import json
 import logging
 import math
 import time
-from collections.abc import Callable, Coroutine, Iterable
+from collections.abc import Callable, Collection, Coroutine, Iterable
 from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any, Literal, TypeVar
@@ -89,11 +89,12 @@ class NameDelegate:
     HEAD requests to upstream itself. It still asks for manifests, because registries limit those downloads.
 
     `silent` has the names of nodes that did not respond, and `slow` the names and paths of those that waited for
-    upstream for too long. `enclosed` has unverified manifests by digest.
+    upstream for too long. `enclosed` has unverified manifests by digest. `failing` is `Ranking.failing`.
     """
 
     roster: Callable[[], Roster]
     client: PeerClient
+    failing: Callable[[], Collection[str]] = frozenset
     silent: TTLCache[str, None] = field(default_factory=_recent_names, compare=False)
     slow: TTLCache[str, None] = field(default_factory=_recent_names, compare=False)
     enclosed: FIFOCache[str, bytes] = field(default_factory=lambda: FIFOCache(ENCLOSED_MAX), compare=False)
@@ -152,12 +153,14 @@ class NameDelegate:
         if self.client.delays.is_overloaded():
             return None
         digest = location.reference if isinstance(location, ManifestInRegistry) else location.digest
-        document = await self._ask(str(digest), table.PUBLIC_PATH, _write(location))
+        document = await self._ask(str(digest), table.PUBLIC_PATH, _write(location), without=self.failing())
         return int(document) if document and document.isdigit() and len(document) < 20 else None
 
-    async def _ask(self, what: str, path: str, question: dict[str, str]) -> bytes | None:
+    async def _ask(
+        self, what: str, path: str, question: dict[str, str], *, without: Collection[str] = ()
+    ) -> bytes | None:
         for _ in range(UNREACHABLE_MAX):
-            home = self.roster().next_home(chunk_hash(what, 0), without=self.silent)
+            home = self.roster().next_home(chunk_hash(what, 0), without={*self.silent, *without})
             if home is None:
                 break
             try:

@@ -25,6 +25,7 @@ from app.errors import SourceError
 from app.swarm.client import ASKED_MAX, PeerClient, Peers
 from app.swarm.client.peer_client import DOCUMENT_SECONDS
 from app.swarm.policy import Roster, chunk_hash
+from app.swarm.policy.deadline import ANSWER_SECONDS, ANSWER_SECONDS_MIN
 from app.swarm.routes import route
 from peerd_gossip import Member
 
@@ -57,20 +58,35 @@ class NodeWitnesses:
             set(self.peers.holders([advertised.name(name.identity)], path)) for name in (Name.of_imports(scope), scope)
         )
         holders = sorted(holders, key=lambda member: (member not in importers, member not in in_scope))[:ASKED_MAX]
-        reports: Sequence[Report | None] = ()
+        reports: Sequence[Report | None]
         if not thorough:
-            with suppress(TimeoutError):  # A crowd overloads the first holders. The home can answer instead.
-                async with asyncio.timeout(DOCUMENT_SECONDS):
-                    reports = [await self.peers.first(holders, lambda one: self._report(one, path))]
+            reports = [await self._first_report(holders, path)]
         else:
             roster = self.roster()
             members = {*holders, *roster.homes(chunk_hash(key.text, 0))} - {roster.me}
             reports = await asyncio.gather(*(self._report(one, path) for one in members))
         return [report for report in reports if report is not None]
 
-    async def _report(self, member: Member, path: str) -> Report | None:
+    async def _first_report(self, holders: Sequence[Member], path: str) -> Report | None:
+        """The holders share one deadline. The later steps of a pull avoid those that miss it."""
+        clock = asyncio.get_running_loop().time
+        deadline = clock() + ANSWER_SECONDS
+
+        async def ask(member: Member) -> Report | None:
+            report = await self._report(member, path, max(deadline - clock(), ANSWER_SECONDS_MIN))
+            if report is None and clock() > deadline - ANSWER_SECONDS_MIN:
+                self.peers.ranking.silent(member)
+            return report
+
+        # In a crowd that overloads the first holders, time-outs grow. They have not failed, but the home can answer.
+        with suppress(TimeoutError):
+            async with asyncio.timeout(ANSWER_SECONDS + ANSWER_SECONDS_MIN):
+                return await self.peers.first(holders, ask)
+        return None
+
+    async def _report(self, member: Member, path: str, seconds: float = DOCUMENT_SECONDS) -> Report | None:
         try:
-            return await self.client.call(member, path, Report.model_validate_json)
+            return await self.client.call(member, path, Report.model_validate_json, seconds=seconds)
         except SourceError as error:
             log.debug("%s: %s", member.name, error)
         return None

@@ -1,15 +1,24 @@
 """Which nodes are asked what upstream has answered about some content."""
 
+import asyncio
+import random
 import time
 from unittest.mock import AsyncMock, Mock
 
 import pytest
 
+from app.calls.delegate import NameDelegate
 from app.calls.witnesses import NodeWitnesses
 from app.consent.rule import Report
 from app.content.key import ContentKey
-from app.swarm.policy import Delays, Roster
-from tests.swarm.members import NAME, members
+from app.errors import SourceUnavailable
+from app.observability.metrics import Metrics
+from app.swarm.client import Peers
+from app.swarm.policy import Bitfields, Delays, Ranking, Roster
+from app.swarm.policy.deadline import ANSWER_SECONDS, ANSWER_SECONDS_MIN
+from app.swarm.policy.home import chunk_hash
+from tests.support.virtual_time import in_virtual_time
+from tests.swarm.members import NAME, TAG, Gossip, members
 
 
 @pytest.mark.parametrize(
@@ -29,3 +38,44 @@ async def test_overload_ends_only_optional_requests(delay: float, thorough: bool
     witnesses = NodeWitnesses(peers, lambda: Roster.of(me, [holder]), client)
     reports = await witnesses.reports(ContentKey("url:a"), NAME, "registry.test", thorough=thorough)
     assert bool(reports) is has_reports
+
+
+class FrozenHolders:
+    """A node, and three others that have everything and do not respond. `delay` is that of earlier responses."""
+
+    def __init__(self, delay: float) -> None:
+        self.clock = asyncio.get_running_loop().time
+        self.delays = Delays(self.clock)
+        self.delays.add(delay)
+        first, *others = members(4)
+        *holders, me = Roster.of(first, others).members.order(chunk_hash(str(TAG.reference), 0), zone=None)
+        roster = Roster.of(me, holders)
+        rng = random.Random(1)
+        self.ranking = Ranking(self.clock, rng)
+        self.peers = Peers(Gossip([me, *holders]), self, self.ranking, Bitfields(rng), metrics=Metrics(me.name))
+        self.witnesses = NodeWitnesses(self.peers, lambda: roster, self)
+        self.delegate = NameDelegate(lambda: roster, self, self.ranking.failing)
+
+    async def call(self, *_: object, seconds: float = 1.0, **_options: bool) -> None:
+        await asyncio.sleep(max(seconds, self.delays.timeout()))
+        raise SourceUnavailable("timed out")
+
+
+@in_virtual_time
+async def test_frozen_holders_cost_all_steps_of_a_cold_request_one_deadline() -> None:
+    node = FrozenHolders(delay=0.001)
+    began = node.clock()
+    assert not await node.witnesses.reports(ContentKey("url:a"), NAME, "registry.test", thorough=False)
+    assert await node.delegate.public_size(TAG) is None
+    assert await node.peers.find([ContentKey("url:a")]) is None
+    assert node.clock() - began == pytest.approx(ANSWER_SECONDS)
+    assert len(node.ranking.failing()) == 3, "none is asked for the first chunk"
+
+
+@in_virtual_time
+async def test_late_holders_have_not_failed_while_all_responses_are_late() -> None:
+    node = FrozenHolders(delay=0.5)
+    began = node.clock()
+    assert not await node.witnesses.reports(ContentKey("url:a"), NAME, "registry.test", thorough=False)
+    assert node.clock() - began == pytest.approx(ANSWER_SECONDS + ANSWER_SECONDS_MIN)
+    assert not node.ranking.failing()
