@@ -4,7 +4,8 @@ A chunk is sent in `PIECES` pieces. The running transfers of a sender take turns
 equally. A node only sends as many chunks at the same time as its peer listener allows; other transfers wait. A
 receiver's link processes pieces in the order of arrival. Both links are thus shared and never idle while there is data
 for them, and a transfer runs at the speed of the slower link: the network buffers one piece per transfer, and the
-sender continues when the receiver's link starts to process it.
+sender continues when the receiver's link starts to process it. For the receiver, the bytes of all buffered pieces
+arrive gradually, like packets that share a link.
 """
 
 from collections import Counter, deque
@@ -65,12 +66,13 @@ class Transfer:
     left: int = PIECES
     begun: bool = False
     aborted: bool = False
-    through: list[float] = field(default_factory=list)
-    """The time at which each sent piece has been received."""
+    arrivals: list[tuple[float, float]] = field(default_factory=list)
+    """For each piece that was sent, the times at which its first and its last byte are received."""
 
     def received(self, now: float) -> int:
         """Return the number of bytes received."""
-        return sum(when <= now for when in self.through) * (CHUNK_SIZE_BYTES // PIECES)
+        pieces = sum(min((now - first) / (last - first), 1.0) for first, last in self.arrivals if first < now)
+        return int(pieces * CHUNK_SIZE_BYTES / PIECES)
 
 
 class Uplink:
@@ -139,12 +141,13 @@ class Uplink:
                 # The network buffers what fits; then nothing is sent until the sender gives up.
                 self._events.after(self._timeout_seconds, transfer.lost)
             else:
-                through = transfer.into.carry(self._events.now + LATENCY_SECONDS)
-                transfer.through.append(through)
+                reached = self._events.now + LATENCY_SECONDS
+                through = transfer.into.carry(reached)
+                transfer.arrivals.append((reached, through))
                 transfer.left -= 1
                 if not transfer.left:
                     self._events.at(through, self._delivered, transfer)
-                elif (carried_from := through - transfer.into.piece_seconds) > self._events.now + LATENCY_SECONDS:
+                elif (carried_from := through - transfer.into.piece_seconds) > reached:
                     self._events.at(carried_from, self._send_on, transfer)
                 else:
                     self._turns.append(transfer)

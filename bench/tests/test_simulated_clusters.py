@@ -11,7 +11,7 @@ from bench.simulation import Choices, flash_crowd, rolling
 from bench.simulation.cluster import Cluster
 from bench.simulation.network import SimulatedContent
 from bench.simulation.processors import FAST_LINKS, SLOW_LINKS_ON_ONE_MACHINE
-from bench.swarm import SLOWEST_MAX
+from bench.swarm import AS_IN_CROWDS, SLOWEST_MAX
 
 pytestmark = pytest.mark.slow
 
@@ -78,6 +78,11 @@ def test_on_slow_links_nodes_send_few_requests_for_each_chunk() -> None:
     assert outcome.upstream_copies == 1.0
     assert outcome.slowest < 1.25
     assert outcome.requests_per_chunk < 6
+
+
+def test_a_node_with_a_fifth_of_a_slow_link_gets_its_layers_from_peers() -> None:
+    outcome = flash_crowd(16, seed=2, chunks=64, slow=1, killed=2, **AS_IN_CROWDS)
+    assert outcome.upstream_copies <= 1.1
 
 
 def test_a_crowd_that_is_short_of_cpu_time_is_slower_but_spares_the_registry() -> None:
