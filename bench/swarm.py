@@ -55,7 +55,6 @@ CHOICES: dict[str, Choices] = {
     "as shipped": Choices(),
     "homes fetch for others, no leases": Choices(leases=False),
     "no bit fields": Choices(bit_fields=False),
-    "members do not say how busy they are": Choices(loads=False),
     "chunks in the client's order": Choices(by_chance=False),
     "queues instead of busy": Choices(busy=False),
     "slow nodes are not left": Choices(leaving=False),

@@ -15,7 +15,7 @@ No node is in charge, and nodes need not agree. Each has its own view:
                 over all zones. It does not download for others.
     lease       a home's permission to take the next step: to ask the next home, or after the last one, upstream. The
                 first node that asks gets it. It is only in the home's memory, and never expires.
-    ranking     how fast, busy and reliable each peer has been lately.
+    ranking     the order of peers: by zone, then by recent speed per request. Those that failed lately are left out.
     deadline    2 s for a response. Nodes that are silent one after the other share it.
     delays      how late responses are in general. All time-outs grow with that, because slow is not dead.
 

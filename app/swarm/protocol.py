@@ -29,9 +29,9 @@ no disk since upstream sent it, so that the asker may complete a chunk with it. 
           to where it has the following leases
     423   from a home: another node has the lease; it is the alternate
 
-All of these have `X-MS-Peerd-Chunks` with the chunks of the blob that the node has (`write_bits`), if any, and
-`X-MS-Peerd-Uploads` with the number of chunks that it is sending or about to send. A request for a chunk has the
-former too, so that the first node of a crowd learns of the others.
+All of these have `X-MS-Peerd-Chunks` with the chunks of the blob that the node has (`write_bits`), if any. A request
+for a chunk has it too, so that the first node of a crowd learns of the others. Responses also have `X-MS-Peerd-Uploads`
+with the number of chunks that the node is sending or about to send, which only nodes up to 0.4 use.
 
 A request for a chunk never makes a node ask another one. Clients of this listener have presented a certificate of the
 cluster, or all listeners are on loopback (`--insecure-peers`).

@@ -10,7 +10,6 @@ class Choices:
     Attributes:
         leases: a home grants a lease to the first node that asks; otherwise it fetches the chunk itself for all.
         bit_fields: responses contain which chunks the node has.
-        loads: responses contain the node's load.
         by_chance: chunks for which no client waits are fetched in random order; otherwise in the order in which the
             client reads.
         busy: a busy node declines requests and names others; otherwise requests are queued.
@@ -23,7 +22,6 @@ class Choices:
 
     leases: bool = True
     bit_fields: bool = True
-    loads: bool = True
     by_chance: bool = True
     busy: bool = True
     zones: bool = True

@@ -14,10 +14,6 @@ if TYPE_CHECKING:
     from bench.simulation.node import Node
 
 
-NodeStatus = tuple[int | None, int]
-"""What a node reports with each response: its bit field of the blob, and the number of chunks that it is sending."""
-
-
 @dataclass(slots=True)
 class Holding:
     """A blob on a node. `begun` is its position in the order in which the node started its blobs."""

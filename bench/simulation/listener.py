@@ -10,7 +10,7 @@ from app.swarm.policy.leases import GRANTED, Leases
 from app.swarm.policy.source_selection import ReplyKind, Role
 from bench.simulation.choices import Choices
 from bench.simulation.events import Events
-from bench.simulation.flight import Flight, Holding, NodeStatus, Request
+from bench.simulation.flight import Flight, Holding, Request
 from bench.simulation.network import CHUNK_SIZE_BYTES, LATENCY_SECONDS, SimulatedContent, Transfer, Uplink
 from peerd_gossip import Member
 
@@ -121,12 +121,11 @@ class Listener:
         bits: int | None = None,
         received: int = 0,
     ) -> None:
-        status = self._status(bits)
-        self._events.after(LATENCY_SECONDS, request.asker.hear, request, answer, alternates, status, received)
+        reported = self._reported(bits)
+        self._events.after(LATENCY_SECONDS, request.asker.hear, request, answer, alternates, reported, received)
 
-    def _status(self, bits: int | None) -> NodeStatus:
-        uploads = self._admission.in_flight if self._choices.loads else 0
-        return (bits if self._choices.bit_fields else None), uploads
+    def _reported(self, bits: int | None) -> int | None:
+        return bits if self._choices.bit_fields else None
 
     def _send(self, request: Request, holding: Holding) -> None:
         name, chunk, asker = holding.content.name, request.flight.chunk, request.asker
@@ -135,11 +134,11 @@ class Listener:
             self._answer(request, ReplyKind.BUSY, alternates, holding.bits)
             return
         self._admission.add_receiver(name, chunk, asker.member.name)
-        status = self._status(holding.bits)
-        request.transfer = Transfer(asker.down, partial(self._sent, request, status), partial(self.forget, request))
+        bits = self._reported(holding.bits)
+        request.transfer = Transfer(asker.down, partial(self._sent, request, bits), partial(self.forget, request))
         self._up.send(request.transfer)
 
-    def _sent(self, request: Request, status: NodeStatus) -> None:
+    def _sent(self, request: Request, bits: int | None) -> None:
         name, chunk = request.flight.holding.content.name, request.flight.chunk
         self._admission.ended(name, chunk)
-        request.asker.arrive(request, status)
+        request.asker.arrive(request, bits)

@@ -30,7 +30,7 @@ from app.swarm.policy.source_selection import Ask, Postpone, Reply, ReplyKind, R
 from app.swarm.policy.watch import CHECK_SECONDS, CHECK_SECONDS_MAX, RequestState, Watch
 from app.swarm.swarm import LEASES_AT_ONCE, LEASES_SECONDS
 from bench.simulation.choices import Choices
-from bench.simulation.flight import Flight, Holding, NodeStatus, Request
+from bench.simulation.flight import Flight, Holding, Request
 from bench.simulation.interface import ClusterInterface
 from bench.simulation.listener import Listener
 from bench.simulation.names import Names
@@ -432,7 +432,7 @@ class Node:
         request: Request,
         answer: ReplyKind,
         alternates: Sequence[str] = (),
-        status: NodeStatus | None = None,
+        bits: int | None = None,
         received: int = 0,
     ) -> None:
         """Process a response without the chunk, or a failure."""
@@ -441,7 +441,7 @@ class Node:
         self._is_over(request)
         member, flight = request.server.member, request.flight
         name = flight.holding.content.name
-        if status is None:
+        if answer is ReplyKind.FAILED:
             if self._events.now - request.sent_at >= SILENT_SECONDS:
                 self.ranking.silent(member)
             else:
@@ -449,10 +449,8 @@ class Node:
             self.bitfields.forget(name, member.name)
             reply = Reply(answer, silent_seconds=request.watch.silent)
         else:
-            bits, uploads = status
             self._delays.add(self._events.now - request.sent_at - request.held_seconds)
             self.ranking.served(member)
-            self.ranking.reported_load(member, uploads)
             if bits is not None:
                 self.bitfields.learn(name, member.name, bits)
             elif answer is ReplyKind.LACKS:
@@ -474,19 +472,17 @@ class Node:
         request.server.listener.forget(request)
         self.ranking.end(request.server.member)
 
-    def arrive(self, request: Request, status: NodeStatus) -> None:
+    def arrive(self, request: Request, bits: int | None) -> None:
         """The last byte of a chunk has arrived."""
-        self._process.after_chunk(self._received, request, status)
+        self._process.after_chunk(self._received, request, bits)
 
-    def _received(self, request: Request, status: NodeStatus) -> None:
+    def _received(self, request: Request, bits: int | None) -> None:
         if request.done or not self.alive:
             return
         self._is_over(request)
         server, flight = request.server, request.flight
         self.ranking.served(server.member)
         self.ranking.sent(server.member, CHUNK_SIZE_BYTES, self._events.now - request.sent_at - request.held_seconds)
-        bits, uploads = status
-        self.ranking.reported_load(server.member, uploads)
         self.bitfields.learn(flight.holding.content.name, server.member.name, bits or 0)
         self._cluster.carried(server.member, self.member)
         # Like a node that has declined requests, the sender ends a run with its piece.

@@ -9,7 +9,6 @@ from app.swarm.policy.ranking import (
     FAILURE_SECONDS,
     FAILURE_SECONDS_MAX,
     FALSE_DATA_SECONDS,
-    LOAD_SECONDS,
     SPEED_SECONDS,
     Ranking,
 )
@@ -122,12 +121,22 @@ def test_small_responses_do_not_count_for_the_usual_duration(ranking: Ranking) -
     assert ranking.usual_seconds(1 << 20) == pytest.approx(0.1)
 
 
-def test_the_node_with_the_least_load_comes_first_while_its_report_is_recent(ranking: Ranking, clock: Clock) -> None:
-    for _ in range(20):
-        ranking.reported_load(A, 9)
-        ranking.reported_load(B, 1)
+def test_a_faster_node_gets_more_requests_at_once(ranking: Ranking) -> None:
+    ranking.sent(A, 1 << 20, 0.01)
+    ranking.sent(B, 1 << 20, 0.05)
+    ranking.begin(A)
+    assert {tuple(names(ranking, A, B)) for _ in range(20)} == {("a", "b")}
+    for _ in range(10):
+        ranking.begin(A)
     assert {tuple(names(ranking, A, B)) for _ in range(20)} == {("b", "a")}
-    clock.now += LOAD_SECONDS
+
+
+def test_chance_decides_between_similar_speeds_and_after_they_have_expired(ranking: Ranking, clock: Clock) -> None:
+    ranking.sent(A, 1 << 20, 0.010)
+    ranking.sent(B, 1 << 20, 0.011)
+    assert {tuple(names(ranking, A, B)) for _ in range(50)} == {("a", "b"), ("b", "a")}
+    ranking.lags(A, 0, 0.3)
+    clock.now += SPEED_SECONDS
     assert {tuple(names(ranking, A, B)) for _ in range(50)} == {("a", "b"), ("b", "a")}
 
 

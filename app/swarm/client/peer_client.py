@@ -309,14 +309,12 @@ def _reply_in(response: Response) -> Reply:
         chunks = protocol.read_bits(response.headers.get(protocol.CHUNKS_HEADER, ""))
     except ValueError:
         chunks = None
-    uploads, received, leased = (
-        protocol.parse_count(response.headers.get(name))
-        for name in (protocol.UPLOADS_HEADER, protocol.RECEIVED_HEADER, protocol.RUN_HEADER)
-    )
+    received = protocol.parse_count(response.headers.get(protocol.RECEIVED_HEADER)) or 0
+    leased_until = protocol.parse_count(response.headers.get(protocol.RUN_HEADER)) or 0
     answer = _ANSWERS.get(response.status, ReplyKind.FAILED)
     names = response.headers.get(protocol.ALTERNATES_HEADER)
     alternates = names.split(",") if names else ()
-    return Reply(answer, alternates, received or 0, _held_seconds(response), chunks, uploads, leased or 0)
+    return Reply(answer, alternates, received, _held_seconds(response), chunks, leased_until)
 
 
 def _held_seconds(response: Response) -> float:

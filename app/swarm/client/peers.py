@@ -140,8 +140,6 @@ class Peers:
     def _learn(self, request: ChunkRequest, reply: Reply) -> None:
         if reply.chunks is not None:
             self.bitfields.learn(request.content, request.member.name, reply.chunks)
-        if reply.uploads is not None:
-            self.ranking.reported_load(request.member, reply.uploads)
 
     async def find(self, keys: Sequence[ContentKey]) -> Stat | None:
         """Return what a node knows about a blob that it holds under one of `keys`."""

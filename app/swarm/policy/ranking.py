@@ -1,8 +1,8 @@
 """Decides in which order nodes are asked for a chunk, based on their earlier behaviour.
 
-Nodes of the same zone come first; among them, those that are not known to be slow, and then those with the least load,
-by their latest reports and this node's own requests. Otherwise the order is random, so that requests are spread over
-all nodes. Nodes that failed are avoided for a while.
+Nodes of the same zone come first. Among them, the best is the one from which a further request can expect the highest
+speed: its recent speed, divided among this node's requests to it. Chance decides between similar nodes, so that
+requests are spread over all. Nodes that failed are avoided for a while.
 """
 
 import math
@@ -31,8 +31,8 @@ CONSIDERED_MAX = 16
 """Number of nodes that are compared. If there are more, this many are chosen at random: a thousand nodes may have a
 popular chunk."""
 
-SLOW_SHARE = 0.4
-"""A node that is slower than this share of the usual speed is asked after the others."""
+CHANCE_TIMES = 2.0
+"""Chance can put a node before one that is up to this many times as fast."""
 
 SPEED_BYTES_MIN = 256 << 10
 """Smaller transfers are not used to measure speed, because they mostly show the latency."""
@@ -49,17 +49,10 @@ TRANSFER_BYTES_PER_S = 1 << 20
 FIRST_SHARE = 0.5
 """The share of the usual prefetches with which a crowd begins, until a peer's chunk has shown the link's speed."""
 
-LOAD_SECONDS = 0.2
-"""The time over which a reported load loses its influence."""
-
-OWN_WEIGHT = 2
-"""Weight of this node's own requests to the other node, which did not know of them when it reported its load."""
-
 SILENT_SECONDS = 8.0
 """For this time, a node that has missed a deadline does not get a full one again, unless any node responds meanwhile.
 By then, gossip has reported a dead node."""
 
-LOADS_KEPT_MAX = 64
 FAILED_KEPT_MAX = 256
 SPEEDS_KEPT_MAX = 256
 
@@ -74,13 +67,8 @@ class _Speed(NamedTuple):
     expires_at: float
 
 
-class _Load(NamedTuple):
-    uploads: int
-    reported_at: float
-
-
 class Ranking:
-    """Orders peers by their recent failures, speed and load."""
+    """Orders peers by their recent failures and speed."""
 
     def __init__(self, clock: Callable[[], float], rng: random.Random) -> None:
         self._clock = clock
@@ -89,11 +77,9 @@ class Ranking:
         self._failures: FIFOCache[str, _Failures] = FIFOCache(FAILED_KEPT_MAX)
         self._denials: TTLCache[tuple[str, Hashable], None] = TTLCache(DENIALS_MAX, DENIAL_SECONDS, timer=clock)
         self._speeds: FIFOCache[str, _Speed] = FIFOCache(SPEEDS_KEPT_MAX)
-        self._usual_speed = 0.0
+        self._usual_speed = 1.0  # The first sample replaces it.
         self._samples = 0
         self._sampled_at = -math.inf
-        self._loads: FIFOCache[str, _Load] = FIFOCache(LOADS_KEPT_MAX)
-        self._usual_load = 0.0
         self._silent: TTLCache[str, None] = TTLCache(FAILED_KEPT_MAX, SILENT_SECONDS, timer=clock)
 
     def order(self, members: Iterable[Member], what: Hashable, *, zone: str, across: bool = True) -> list[Member]:
@@ -123,11 +109,6 @@ class Ranking:
         """The node sent what was requested, or correctly reported that it does not have it."""
         self._failures.pop(member.name, None)
         self._silent.clear()
-
-    def reported_load(self, member: Member, uploads: int) -> None:
-        """The node reported how many chunks it is sending or about to send."""
-        self._usual_load += (uploads - self._usual_load) / 32
-        self._loads[member.name] = _Load(uploads, self._clock())
 
     def sent(self, member: Member, size: int, seconds: float) -> None:
         """The node sent `size` bytes in `seconds`."""
@@ -164,7 +145,8 @@ class Ranking:
 
     def lags(self, member: Member, size: int, seconds: float) -> None:
         """The node has sent at most `size` bytes in `seconds` and is not done; others are preferred from now on."""
-        self._speeds[member.name] = _Speed(size / max(seconds, 1e-6), self._clock() + SPEED_SECONDS)
+        speed = max(size, 1) / max(seconds, 1e-6)  # With 0, neither chance nor requests would order such nodes.
+        self._speeds[member.name] = _Speed(speed, self._clock() + SPEED_SECONDS)
 
     def failed(self, member: Member) -> None:
         """The node was unreachable, aborted its response, or stalled.
@@ -209,13 +191,10 @@ class Ranking:
         if len(members) < 2:
             return members
         now = self._clock()
-        return sorted(members, key=lambda member: self._cost(member.name, now))
+        return sorted(members, key=lambda member: self._score(member.name, now), reverse=True)
 
-    def _cost(self, name: str, now: float) -> tuple[bool, float, float]:
-        """Return the sort key: own requests plus the reported load, whose influence decreases with its age."""
-        load = self._usual_load + OWN_WEIGHT * self._in_flight[name]
-        if (report := self._loads.get(name)) is not None and (age := now - report.reported_at) < LOAD_SECONDS:
-            load += (report.uploads - self._usual_load) * (1 - age / LOAD_SECONDS)
-        speed = self._speeds.get(name)
-        is_slow = speed is not None and speed.bytes_per_s < SLOW_SHARE * self._usual_speed and speed.expires_at > now
-        return is_slow, load, self._rng.random()
+    def _score(self, name: str, now: float) -> float:
+        """A node whose speed is unknown counts as a usual one."""
+        known = self._speeds.get(name)
+        speed = known.bytes_per_s if known is not None and known.expires_at > now else self._usual_speed
+        return speed / (1 + self._in_flight[name]) * self._rng.uniform(1, CHANCE_TIMES)

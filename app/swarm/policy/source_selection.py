@@ -118,7 +118,6 @@ class Reply:
         received: grows while the node fetches (COMING) or hashes (BUSY) the blob.
         held_seconds: how long it has held the request.
         chunks: which chunks of the blob it has.
-        uploads: how many chunks it is sending or about to send.
         leased_until: up to which position it has granted leases.
         silent_seconds: how long it had been silent when the request ended.
     """
@@ -128,7 +127,6 @@ class Reply:
     received: int = 0
     held_seconds: float = 0.0
     chunks: int | None = None
-    uploads: int | None = None
     leased_until: int = 0
     silent_seconds: float = 0.0
 
@@ -160,7 +158,7 @@ class ClusterView(Protocol):
         """
 
     def in_order(self, members: Iterable[str], *, across: bool) -> list[str]:
-        """Return the nodes that can be asked now, the best first: by zone, earlier behaviour, load and chance.
+        """Return the nodes that can be asked now, the best first: by zone, earlier behaviour and chance.
 
         Nodes of other zones are included only if `across`.
         """
