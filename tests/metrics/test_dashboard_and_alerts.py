@@ -49,7 +49,7 @@ from tests.support.trap import FORBIDDEN_HOST, trap
 MIB = 1 << 20
 
 FREEZE_SECONDS = 0.45
-"""Long enough for a hedged request to another node, and too short to count as a stall (app/swarm/policy/hedging.py)."""
+"""Long enough for a hedged request to another node, and too short to count as a stall (app/swarm/policy/watch.py)."""
 
 # The alerts that each test below triggers.
 DECAY_ALERTS = {

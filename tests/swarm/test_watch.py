@@ -47,7 +47,7 @@ def test_a_node_may_take_twice_as_long_to_respond() -> None:
     )
 
 
-@pytest.mark.parametrize(("usual", "after"), [(0.1, STALL_SECONDS), (1.0, SLOW_TIMES), (60.0, STALL_SECONDS_MAX)])
+@pytest.mark.parametrize(("usual", "after"), [(0.1, STALL_SECONDS), (0.5, SLOW_TIMES * 0.5), (60.0, STALL_SECONDS_MAX)])
 def test_on_slow_links_a_node_may_be_silent_for_longer_within_a_chunk(usual: float, after: float) -> None:
     verdicts = looked_at(Watch(SIZE, usual, 0.0), [10**6] * 100)
     assert (verdicts.index(RequestState.STALLED) + 1) * CHECK_SECONDS == pytest.approx(after, abs=2 * CHECK_SECONDS)
@@ -98,8 +98,8 @@ def checks(usual: float, share_at: Callable[[float], float]) -> list[tuple[float
     return results
 
 
-@pytest.mark.parametrize(("seconds", "is_slow"), [(2, False), (4, False), (6, True), (30, True)])
-def test_a_late_request_is_slow_only_if_its_end_is_far(seconds: float, is_slow: bool) -> None:
+@pytest.mark.parametrize(("seconds", "is_slow"), [(2, False), (3.9, False), (4.5, True), (30, True)])
+def test_a_steady_request_is_slow_only_after_four_times_the_usual_duration(seconds: float, is_slow: bool) -> None:
     assert any(verdict is RequestState.SLOW for _, verdict in checks(1.0, lambda now: now / seconds)) is is_slow
 
 
@@ -115,7 +115,7 @@ def test_a_healthy_request_is_checked_twice_a_second() -> None:
 
 @pytest.mark.parametrize("stops_at", [0.01, 0.49, 0.51, 0.9])
 def test_a_stall_between_rare_checks_is_found_in_time(stops_at: float) -> None:
-    now, verdict = checks(0.33, lambda now: min(now, stops_at) / 2)[-1]
+    now, verdict = checks(0.25, lambda now: min(now, stops_at) / 2)[-1]
     assert verdict is RequestState.STALLED
     assert STALL_SECONDS * 0.9 <= now - stops_at <= REPLACED_WITHIN_SECONDS
 

@@ -1,8 +1,8 @@
 """Detects that a node sends a chunk too slowly, or not at all.
 
-There are two thresholds. If a request takes several times as long as usual and its end is not near, the node is *slow*:
-it is left for another node that has the chunk. That one sends the whole chunk, and the connection is closed, so a
-needless change takes time on this node's link and costs a TLS handshake.
+There are two thresholds. If a chunk takes several times as long as usual, or the node has been silent for half of the
+time that it may be, the node is *slow*: it is left for another node that has the chunk. That one sends the whole chunk,
+and the connection is closed, so a needless change takes time on this node's link and costs a TLS handshake.
 
 If no byte arrives for too long, the node has *stalled*: the request is aborted, and the node is avoided for a while.
 This limit is the `deadline` before the response begins, and one second after that. On slow links the latter is up to
@@ -14,14 +14,13 @@ planned interval counts between two checks, even if this process was delayed for
 overloaded. Otherwise many nodes on a busy machine would consider each other dead and ask upstream.
 """
 
-import math
 from dataclasses import dataclass
 from enum import Enum
 
 from app.swarm.policy.deadline import ANSWER_SECONDS
 
 CHECK_SECONDS = 0.1
-"""Interval of the checks of a request that is late or silent."""
+"""Interval of the checks of a request that is slow or silent."""
 
 CHECK_SECONDS_MAX = 0.5
 """Longest interval. It must be much shorter than STALL_SECONDS: only the next check can see that no byte has arrived in
@@ -41,13 +40,12 @@ TRICKLE_BYTES_PER_S = 64 << 10
 """A node whose average speed is below this after TRICKLE_SECONDS also counts as stalled, unless that is usual. Even
 upstream is a better source then."""
 
-SLOW_SECONDS_MIN = 0.2
-SLOW_TIMES = 3
-"""A request that takes this many times as long as usual, and longer than SLOW_SECONDS_MIN, is late."""
+SLOW_SECONDS_MIN = 0.3
+SLOW_TIMES = 4
+"""A request that takes this many times as long as usual, and longer than SLOW_SECONDS_MIN, is slow."""
 
-REST_SHARE = 2 / 3
-"""A late request is slow if its rest would take this share of the same limit, or if it has been silent for as long.
-After twice the limit it always is, because the node may have slowed down near the end."""
+SLOW_SHARE_OF_TIMEOUT = 1 / 3
+"""If all nodes respond late, a request is not slow before this share of `Delays.timeout`."""
 
 
 class RequestState(Enum):
@@ -99,13 +97,12 @@ class Watch:
         """
         slow_after = _slow_after(self.usual)
         self._advance(received, now)
-        until_late = 0.0 if self.silent else slow_after - self.waited
-        self.interval = max(min(max(CHECK_SECONDS, until_late), CHECK_SECONDS_MAX), timeout_min / CHECKS_PER_TIMEOUT)
+        until_slow = 0.0 if self.silent else slow_after - self.waited
+        self.interval = max(min(max(CHECK_SECONDS, until_slow), CHECK_SECONDS_MAX), timeout_min / CHECKS_PER_TIMEOUT)
         stall_after = max(self._stall_after(slow_after), timeout_min + held)
         if self.silent >= stall_after - CHECK_SECONDS / 2 or self._trickles(slow_after, timeout_min):
             return RequestState.STALLED
-        is_half_stalled = self.silent >= stall_after / 2  # Also if no usual duration is known yet.
-        if is_half_stalled or self._is_slow(max(slow_after, timeout_min / SLOW_TIMES)):
+        if self.silent >= stall_after / 2 or self.waited >= max(slow_after, SLOW_SHARE_OF_TIMEOUT * timeout_min):
             return RequestState.SLOW
         return RequestState.ON_TIME
 
@@ -126,9 +123,3 @@ class Watch:
     def _trickles(self, slow_after: float, timeout_min: float) -> bool:
         bytes_per_s_min = min(TRICKLE_BYTES_PER_S, self.size / max(slow_after, TRICKLE_SECONDS * timeout_min))
         return self._sending >= TRICKLE_SECONDS and (self._received or 0) < bytes_per_s_min * self._sending
-
-    def _is_slow(self, late_after: float) -> bool:
-        if self.waited < late_after:
-            return False
-        rest = self.waited * (self.size - self._received) / self._received if self._received else math.inf
-        return max(rest, self.silent) >= REST_SHARE * late_after or self.waited >= 2 * late_after
