@@ -42,14 +42,8 @@ HOMES_MAX = 3
 CHOICE_MIN = 4
 """Among fewer other nodes, an occupied one is asked anyway. Otherwise all would follow it in the client's order."""
 
-ROUND_SECONDS = 0.02
-"""Pause before the steps are repeated for the first time. It doubles each time, up to one of the next two limits."""
-
-BUSY_ROUND_SECONDS_MAX = 0.08
-"""Limit if some node has the chunk: a busy node has free places again after the time for a few chunks."""
-
-COMING_ROUND_SECONDS_MAX = 0.4
-"""Limit if no node has the chunk yet: a thousand nodes may be asking the one that fetches it."""
+ROUND_SECONDS, ROUND_SECONDS_MAX = 0.02, 0.4
+"""Pause before the steps are repeated. It doubles each time, because a thousand nodes may be asking the same one."""
 
 NO_PROGRESS_SECONDS = 15.0
 """If no other node reports progress with the chunk for this time, this node asks upstream without a lease."""
@@ -400,8 +394,7 @@ class SourceSelector:
                 self._homes_failed += 1
 
     def _begin_round(self) -> None:
-        pause_max = BUSY_ROUND_SECONDS_MAX if self._round.has_busy_holder else COMING_ROUND_SECONDS_MAX
-        pause = min(ROUND_SECONDS * 2 ** min(self._rounds, 10), pause_max)
+        pause = min(ROUND_SECONDS * 2 ** min(self._rounds, 10), ROUND_SECONDS_MAX)
         self._round = _Round(pause)
         self._rounds += 1
         self._waited += pause
