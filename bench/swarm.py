@@ -128,6 +128,11 @@ PrintResult = Callable[[], bool]
 """Prints the lines of a scenario, and returns whether its goals were met."""
 
 
+def meets_goals(outcome: Outcome) -> bool:
+    """The usual goals for time and copies. No rule could save a chunk that is lost with its only holder."""
+    return outcome.slowest <= SLOWEST_MAX and outcome.copies_without_losses <= UPSTREAM_MAX
+
+
 def crowd(runs: Runs, nodes: Sequence[int] | None, up_to: int) -> PrintResult:
     """All nodes start at once, for each size."""
     sizes = nodes or [size for size in SIZES if size <= up_to]
@@ -142,7 +147,7 @@ def crowd(runs: Runs, nodes: Sequence[int] | None, up_to: int) -> PrintResult:
         if not nodes and SPREAD_OF in outcomes:
             (PICTURES / "completion-times.svg").write_text(completion_times(outcomes, runs.chunks))
             (PICTURES / "chunk-spread.svg").write_text(chunk_spread(outcomes[SPREAD_OF]))
-        return all(one.slowest <= SLOWEST_MAX and one.upstream_copies <= UPSTREAM_MAX for one in outcomes.values())
+        return all(meets_goals(one) for one in outcomes.values())
 
     return print_result
 
@@ -240,7 +245,7 @@ def layers(runs: Runs, nodes: Sequence[int] | None, _up_to: int) -> PrintResult:
         for shipped, lost in rows:
             outcome = shipped.print_result()
             lost.print_result()
-            met &= outcome.slowest <= SLOWEST_MAX and outcome.upstream_copies <= UPSTREAM_MAX
+            met &= meets_goals(outcome)
         return met
 
     return print_result
@@ -259,12 +264,7 @@ def slow_lines(runs: Runs, nodes: Sequence[int] | None, _up_to: int) -> PrintRes
     count = nodes[0] if nodes else 8
     name = f"{count} nodes of 100 Mbit/s, four layers"
     row = runs.begin(name, flash_crowd, count, contents=4, node_bytes_per_s=12.5e6, upstream_bytes_per_s=25e6)
-
-    def print_result() -> bool:
-        outcome = row.print_result()
-        return outcome.slowest <= SLOWEST_MAX and outcome.upstream_copies <= UPSTREAM_MAX
-
-    return print_result
+    return lambda: meets_goals(row.print_result())
 
 
 def processors(runs: Runs, nodes: Sequence[int] | None, _up_to: int) -> PrintResult:
@@ -288,7 +288,7 @@ def with_cpu(runs: Runs, count: int, note: str, slow: int = 0, killed: int = 0) 
         outcome, goal = row.print_result(), next(goal for most, goal in SLOWEST_WITH_CPU_MAX.items() if count <= most)
         return (
             check("time relative to the link", outcome.slowest, at_most=goal)
-            & check("copies", outcome.upstream_copies, at_most=LARGE_COPIES_MAX)
+            & check("copies without lost chunks", outcome.copies_without_losses, at_most=LARGE_COPIES_MAX)
             & check("requests for the tag", outcome.tag_requests, at_most=TAG_REQUESTS_MAX)
         )
 
@@ -321,7 +321,7 @@ def choices(runs: Runs, nodes: Sequence[int] | None, _up_to: int) -> PrintResult
 
     def print_result() -> bool:
         shipped, *_ = [one.print_result() for one in rows]
-        return shipped.slowest <= SLOWEST_MAX and shipped.upstream_copies <= UPSTREAM_MAX
+        return meets_goals(shipped)
 
     return print_result
 

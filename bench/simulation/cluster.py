@@ -251,6 +251,7 @@ class Cluster:
     def _kill(self, name: str, without_power: bool, back_after: float | None) -> None:
         node = self._nodes[name]
         node.die(without_power=without_power)
+        self.upstream.lost |= {key for key in self.upstream.sent if not self._survives(*key)}
         pulling = [content for begun, content in self._begun if begun == name]
         for content in pulling:
             del self._begun[name, content]
@@ -261,6 +262,12 @@ class Cluster:
             contents += self._next[name]
             self._planned_pulls += 1
             self.events.after(back_after, self._restart, node, contents)
+
+    def _survives(self, content: str, chunk: int) -> bool:
+        """Whether a live node has the chunk, or is receiving it from upstream."""
+        holdings = (node.holdings.get(content) for node in self._nodes.values() if node.alive)
+        is_held = any(holding.bits >> chunk & 1 for holding in holdings if holding is not None)
+        return is_held or (content, chunk) in self.upstream.fetching
 
     def _notice(self, node: Node) -> None:
         """Announce that a node is gone, unless it has restarted."""

@@ -190,6 +190,12 @@ class Upstream:
     doubles: list[tuple[str, int]] = field(default_factory=list)
     """Chunks that were requested while upstream was sending them to another node."""
 
+    lost: set[tuple[str, int]] = field(default_factory=set)
+    """Chunks that were lost with their only holder, and have not been sent again."""
+
+    replacements: int = 0
+    """How many lost chunks were sent again."""
+
     def __post_init__(self) -> None:
         self.line = Uplink(self.events, self.bytes_per_s)
 
@@ -197,6 +203,9 @@ class Upstream:
         """Send a chunk to a node."""
         key = content, chunk
         self.sent[key] += 1
+        if key in self.lost:
+            self.lost.remove(key)
+            self.replacements += 1
         asking = self.fetching.setdefault(key, set())
         if asking - {member}:
             self.doubles.append(key)

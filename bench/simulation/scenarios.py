@@ -31,6 +31,7 @@ class Outcome:
         tag_requests: the most requests for the tag that upstream got from one zone.
         busiest: the most requests that one node got.
         upstream_copies: chunks sent by upstream, divided by the number of different chunks.
+        copies_without_losses: the same without the chunks that were sent again because their only holder had died.
         zone_copies: highest number of copies that were sent into a zone from outside, including upstream.
         requests_per_chunk: requests between nodes, for each chunk that a node received.
         changes_of_peer: how often a slow node was left for another.
@@ -46,6 +47,7 @@ class Outcome:
     tag_requests: int
     busiest: int
     upstream_copies: float
+    copies_without_losses: float
     zone_copies: float
     requests_per_chunk: float
     changes_of_peer: int
@@ -136,6 +138,7 @@ def _outcome(cluster: Cluster, pulls: Iterable[Pull], contents: Iterable[Simulat
         tag_requests=max(cluster.upstream.tag_requests.values()),
         busiest=max(cluster.node(member.name).requests for member in cluster.members),
         upstream_copies=sent / chunks,
+        copies_without_losses=(sent - cluster.upstream.replacements) / chunks,
         zone_copies=max(cluster.copies_into.values()) / chunks,
         requests_per_chunk=cluster.requests / (len(cluster.members) * chunks),
         changes_of_peer=cluster.changes_of_peer,

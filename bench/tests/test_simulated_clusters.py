@@ -41,6 +41,12 @@ def test_all_nodes_finish_while_others_die_and_restart(seed: int) -> None:
     assert outcome.upstream_copies <= 1.2
 
 
+def test_chunks_that_are_lost_with_their_only_holder_are_counted_separately() -> None:
+    outcome = flash_crowd(4, seed=1, chunks=32, killed=1, upstream_bytes_per_s=62.5e6)
+    assert outcome.upstream_copies > 1.0
+    assert outcome.copies_without_losses == 1.0
+
+
 @pytest.mark.parametrize("seed", SEEDS[:1])
 def test_one_copy_is_sent_into_each_zone(seed: int) -> None:
     outcome = flash_crowd(60, seed=seed, chunks=128, zones=3)
