@@ -44,12 +44,14 @@ class KeptList:
     Attributes:
         entries: the valid ones; None before the first list. While one is invalid, those of earlier lists remain too.
         spare: the goals that this node holds, although the list wants them on other nodes, and these have them.
+        superseded: by the ID of an unlisted holding, a goal for which other nodes say that they hold the same content.
         faults: why the list or the labels cannot be read.
     """
 
     def __init__(self, facts: Facts, holdings: Holdings, labels: Mapping[str, str], *, grace_seconds: float) -> None:
         self.entries: Sequence[ListEntry] | None = None
         self.spare: dict[str, Goal] = {}
+        self.superseded: dict[str, Goal] = {}
         self.faults: dict[str, str] = {}
         self.facts = facts
         self.holdings = holdings
@@ -89,8 +91,22 @@ class KeptList:
                 if self._has_enough_other_holders(goal, held.version):
                     self.spare[identity] = goal
         if self._is_complete:
-            self.holdings.give_up({one for one in self._unlisted() if not self._heirs(one)})
+            self._end_unlisted()
         return self._goals.values()
+
+    def _end_unlisted(self) -> None:
+        """Give up what has left the list. If an edit has moved it to another node, that must confirm it first."""
+        ended = {one for one in self._unlisted() if not self._heirs(one)}
+        self.superseded = {one: goal for one in ended if (goal := self._held_elsewhere_as(one)) is not None}
+        self.holdings.give_up(ended - self.superseded.keys())
+
+    def _held_elsewhere_as(self, goal_id: str) -> Goal | None:
+        if (held := self.holdings.get(goal_id)) is None:
+            return None
+        same = {goal: self.holders(goal, held.content) for goal in self.listed() if goal.subject == held.subject}
+        if any(self.facts.me in holders for holders in same.values()):
+            return None
+        return next((goal for goal, holders in same.items() if holders), None)
 
     def _has_enough_other_holders(self, goal: Goal, version: str) -> bool:
         copies = max(one.copies or 1 for one in self.entries_of(goal.id))
@@ -215,6 +231,7 @@ class KeptList:
             listed = {entry.goal.id for entry in entries}
             entries = [*entries, *(entry for entry in self.entries or () if entry.goal.id not in listed)]
         self.entries = entries
+        self.superseded = {}
         self._is_complete = is_complete
         self._due_at = 0.0
         self._index(entries)

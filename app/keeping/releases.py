@@ -7,7 +7,7 @@ is leaving. So of two nodes that ask each other, at least one keeps its copy.
 import asyncio
 import logging
 import random
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Coroutine
 from functools import partial
 
 from app.concurrency.tasks import Tasks
@@ -53,12 +53,19 @@ class Releases:
         """Run until cancelled."""
         running: dict[str, asyncio.Task[None]] = {}
         async with Tasks() as tasks:
+
+            def start(goal_id: str, release: Coroutine[None, None, None]) -> None:
+                running[goal_id] = tasks.create_task(release, name=f"release {goal_id}")
+                running[goal_id].add_done_callback(partial(running.pop, goal_id))
+
             while True:
                 self._holdings.drop_downloads()
                 for goal in self._kept.listed() if self._holdings.excess_bytes else self._kept.spare.values():
                     if goal.id not in running and self._is_wanted(goal):
-                        running[goal.id] = tasks.create_task(self._release(goal), name=f"release {goal.id}")
-                        running[goal.id].add_done_callback(partial(running.pop, goal.id))
+                        start(goal.id, self._release(goal))
+                for old_id, goal in self._kept.superseded.items():
+                    if old_id not in running:
+                        start(old_id, self._release_superseded(old_id, goal))
                 await asyncio.sleep(ROUND_SECONDS)
 
     def _is_wanted(self, goal: Goal) -> bool:
@@ -71,6 +78,14 @@ class Releases:
         while self._is_wanted(goal) and not await self._try(goal):
             pause = min(2 * pause, self._interval_seconds)
             await asyncio.sleep(pause * self._rng.uniform(0.5, 1.0))
+
+    async def _release_superseded(self, old_id: str, goal: Goal) -> None:
+        if (held := self._holdings.get(old_id)) is None:
+            return
+        if not await self._versions.has_successor(goal, held):
+            await asyncio.sleep(self._interval_seconds)
+        elif old_id in self._kept.superseded:
+            self._holdings.give_up({old_id})
 
     async def _try(self, goal: Goal) -> bool:
         held = self._holdings.get(goal.id)

@@ -116,6 +116,16 @@ EXAMPLES = {
     "entry-gets-its-digest": _history(
         _listed(OPEN), _step("delete", OPEN, then=5), PRESS, _step("pin", OPEN, then=8), _step("pin", OPEN, then=8)
     ),
+    "holder-of-an-edited-entry-is-replaced": _history(
+        _step("pull", "c", None, OPEN, then=2),
+        _listed(OPEN, "y"),
+        _step("delete", OPEN, then=4),
+        _step("remove_images", ALL),
+        _step("list", ALL, OPEN, "x", None),
+        _step("pin", OPEN, then=3.9),
+        _step("replace", "a", then=1),
+        pools="xzy",
+    ),
     "private-entry-gets-its-digest": _history(
         _listed(CLOSED_INDEX, "x", None), _step("delete", CLOSED_INDEX, then=8), _step("pin", CLOSED_INDEX, then=4), TRY
     ),
