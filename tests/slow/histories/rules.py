@@ -14,6 +14,7 @@ import math
 import time
 from collections.abc import Iterator
 from dataclasses import dataclass
+from itertools import takewhile
 from typing import Any
 
 from tests.slow.histories.machine import EACH_POOL, INTERVAL_SECONDS, TTL_SECONDS, Machine
@@ -339,6 +340,17 @@ class Keeping:
                     self._kept_by_robot.add(image)
         is_up = self._upstream.outage in (None, LOGINS_FAIL)
         self._was_upstream = set(filter(self._upstream.current, self._upstream.tags)) if is_up else set()
+        self._was_upstream.update(filter(self._may_be_giving_way, {tag for _, tag in listed}))
+
+    def _may_be_giving_way(self, tag: str) -> bool:
+        """Whether upstream has just told a node that is short of room that it has a tag. The answer is in flight."""
+        short = {one.name for one in self._machines if one.process and one.process.node.goals._holdings.excess_bytes}
+        return any(one.node in short and one.status == 200 for one in self._in_flight(repository_of(tag)))
+
+    def _in_flight(self, repository: str) -> list[Answered]:
+        since = time.monotonic() - ANSWER_SECONDS
+        latest = takewhile(lambda one: one.at > since, reversed(self._upstream.answers))
+        return [one for one in latest if one.repository == repository]
 
     def _was_given(self, image: Version, machine: Machine, user: str | None) -> bool:
         answers = self._upstream.answers
@@ -483,7 +495,7 @@ class Keeping:
         is_damaged = any(tag == image.tag for _, tag in (*self._rotten, *self._destroyed))
         is_cramped = machine.process.node.cache.quota < 1 << 20 and not machine.has(image)
         have_records = all(consent.has_records(holder.name) for holder in self._copies(image.tag))
-        if is_damaged or machine.is_list_empty or is_cramped or not have_records:
+        if is_damaged or machine.is_list_empty or is_cramped or not have_records or self._may_be_giving_way(image.tag):
             return False
         if not self._is_list_applied(machine) or (not is_image(image.tag) and self._is_missing(machine, image)):
             return False  # After a 404 for a model or URL, clients are refused.
@@ -500,12 +512,8 @@ class Keeping:
 
     def _is_refusal_in_flight(self, image: Version) -> bool:
         """Whether upstream has just refused a holder's credential. The holder cannot know that yet."""
-        refusals = {(holder.name, ROBOT, image.repository, 401) for holder in self._copies(image.tag)}
-        since = time.monotonic() - ANSWER_SECONDS
-        return any(
-            one.at > since and (one.node, one.user, one.repository, one.status) in refusals
-            for one in self._upstream.answers
-        )
+        refusals = {(holder.name, ROBOT, 401) for holder in self._copies(image.tag)}
+        return any((one.node, one.user, one.status) in refusals for one in self._in_flight(image.repository))
 
     def _is_public_copy_ready(self, machine: Machine, version: Version) -> bool:
         """Whether a holder without a token calls a file or model ready, and has checked that since an outage began."""
