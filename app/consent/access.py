@@ -98,7 +98,8 @@ class Access:
     async def _find(self, location: Location) -> Found:
         if isinstance(location, FileAtUrl) and await self._is_file(location):
             location = replace(location, digest=None)
-            version = await self.gate.admit(self._file(location), FileAuthority(self._sources, location))
+            file = self._file(location)
+            version = await self.gate.admit(file, FileAuthority(self._sources, location, file))
             return await self._library.find_version(version.details.location, version.details.resolution, version.key)
         if self.gate.mode is Mode.CLUSTER:
             return await self._library.find(location)
@@ -319,14 +320,26 @@ class Access:
         await self.gate.refuse(_request(tag, identity), identity)
 
     async def _last_known(self, location: ManifestInRegistry, tag: Name) -> Resolution | None:
-        def is_here(found: Resolution) -> bool:
-            key = None if found.digest is None else ContentKey.of_digest(found.digest)
-            return key is not None and self.gate.ledger.is_in_containerd(key, scope_of(location), location.host)
-
+        is_here = partial(self._is_here, location)
         seen, kept = await asyncio.gather(self._manifests.last_known(location, is_here), self.gate.kept.resolution(tag))
-        if seen and kept and kept.seen_at and seen.digest != kept.digest and not is_here(seen):
+        if seen and kept and kept.seen_at and seen.digest != kept.digest and not await is_here(seen):
             return kept  # A newer version may be complete only for another platform.
         return max(filter(None, (seen, kept)), key=lambda one: one.seen_at, default=None)
+
+    async def _is_here(self, tag: ManifestInRegistry, found: Resolution) -> bool:
+        """Whether containerd has a version of a tag, and the client may read it during an outage."""
+        if found.digest is None:
+            return False
+        subject, manifest = self._manifest(by_digest(tag, found.digest))
+        if not self.gate.ledger.is_in_containerd(manifest.key, subject.scope, tag.host):
+            return False
+        if subject.is_open_in_outage:
+            return True
+        version: Version[ManifestStat | None] = Version(manifest.key, None)
+        for identity in filter(None, (*subject.identities, await manifest.node_identity())):
+            if await self.gate.was_granted(subject, identity, version):
+                return True
+        return False
 
     # Subjects
 

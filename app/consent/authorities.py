@@ -8,7 +8,7 @@ from typing import Generic, TypeVar
 from app.concurrency.single_flight import SingleFlight
 from app.consent.gate import Gate
 from app.consent.rule import ANONYMOUS, Identity, Mode, Standing
-from app.consent.subject import Authority, Version
+from app.consent.subject import Authority, Subject, Version
 from app.content.digest import Digest
 from app.content.key import ContentKey
 from app.content.location import FileAtUrl, Location, ManifestInRegistry, Requested
@@ -146,7 +146,8 @@ class ResolvedFile:
 class FileAuthority(Authority[ResolvedFile]):
     """A URL. Its resolution for a client is upstream's consent, because each client may get another version."""
 
-    def __init__(self, sources: Lookups, location: FileAtUrl) -> None:
+    def __init__(self, sources: Lookups, location: FileAtUrl, subject: Subject[ResolvedFile]) -> None:
+        self._subject = subject
         self._gate = sources.gate
         self._library = sources.library
         self._location = location
@@ -163,16 +164,21 @@ class FileAuthority(Authority[ResolvedFile]):
 
     async def last_known(self, identity: Identity) -> Version[ResolvedFile] | None:
         """See `Authority`."""
-        url = self._location.url
-        keys = self._library.keys
-        known = await self._library.resolver.last_known(Name.of_url(url), is_here=partial(keys.has_whole, url))
-        if known is None:
-            return None
+        name = Name.of_url(self._location.url)
+        known = await self._library.resolver.last_known(name, is_here=partial(self._is_here, identity))
+        return None if known is None else await self._version_in_outage(identity, known)
+
+    async def _is_here(self, identity: Identity, known: Resolution) -> bool:
+        if not self._library.keys.has_whole(self._location.url, known):
+            return False
+        return await self._gate.was_granted(self._subject, identity, await self._version_in_outage(identity, known))
+
+    async def _version_in_outage(self, identity: Identity, known: Resolution) -> Version[ResolvedFile]:
         if identity.authorization is not None and known.validator is not None and not known.validator.is_unique:
             # The key would compute this in the queue of accepted credentials, which made-up ones must not delay.
             await self._library.fingerprints.of(identity.authorization, self._location.host, is_accepted=False)
         asked = replace(self._location, authorization=identity.authorization)
-        return self._version(asked, known, await keys.key_in_outage(asked, known))
+        return self._version(asked, known, await self._library.keys.key_in_outage(asked, known))
 
     def _version(self, asked: FileAtUrl, resolution: Resolution, key: ContentKey | None) -> Version[ResolvedFile]:
         age_seconds = self._library.resolver.age_seconds(resolution)

@@ -9,7 +9,6 @@ returned, from this node or from the registry. A digest without a manifest would
 """
 
 import logging
-from collections.abc import Callable
 from dataclasses import dataclass, replace
 from functools import partial
 
@@ -33,7 +32,7 @@ from app.errors import ContentUnknown, DigestMismatch, PeerdError, UpstreamUnava
 from app.reading.documents import Documents, bytes_of
 from app.reading.library import Sources, at_no_node
 from app.reading.reader import Reader
-from app.reading.resolver import Resolver
+from app.reading.resolver import Resolver, Usable
 
 log = logging.getLogger(__name__)
 
@@ -94,9 +93,7 @@ class Manifests:
             usable=partial(self._is_usable, location, may_ask=True),
         )
 
-    async def last_known(
-        self, location: ManifestInRegistry, is_here: Callable[[Resolution], bool]
-    ) -> Resolution | None:
+    async def last_known(self, location: ManifestInRegistry, is_here: Usable) -> Resolution | None:
         """As `Resolver.last_known`, of the resolutions whose manifest a node has. Does not ask upstream."""
         if not self.pull_through:
             return None

@@ -28,7 +28,7 @@ async def _always(_resolution: Resolution) -> bool:
     return True
 
 
-def _never(_resolution: Resolution) -> bool:
+async def _never(_resolution: Resolution) -> bool:
     return False
 
 
@@ -154,17 +154,16 @@ class Resolver:
         known = [*map(self.remembered, names), *[await one.resolve(name) for one in self._catalogues for name in names]]
         return sorted(filter(None, known), key=lambda one: one.seen_at, reverse=True)
 
-    async def last_known(
-        self, name: Name, usable: Usable = _always, *, is_here: Callable[[Resolution], bool] = _never
-    ) -> Resolution | None:
+    async def last_known(self, name: Name, usable: Usable = _always, *, is_here: Usable = _never) -> Resolution | None:
         """The newest usable resolution of this node, its containerd and other nodes, however old it is.
 
-        Nodes may only have heard of a version. So if one is kept, another counts first only if it `is_here` completely.
+        Nodes may only have heard of a version. So if one is kept, another counts first only if it `is_here`:
+        complete, and open to the client.
         """
         own = self._table.get(name)
         heard = await self.known(name)
         kept = await self.known(Name.of_kept(name))
-        complete = [one for one in heard if is_here(one) or any(map(one.agrees_with, kept))] if kept else []
+        complete = [one for one in heard if any(map(one.agrees_with, kept)) or await is_here(one)] if kept else []
         for found in (*sorted([*complete, *kept], key=lambda one: one.seen_at, reverse=True), *heard):
             if await usable(found):
                 may_replace = own is None or not kept  # A newer version may yet become complete.

@@ -120,7 +120,11 @@ async def test_kept_version_comes_before_one_that_was_only_heard_of(world: World
     world.resolver.set_kept({NAME: replace(NEW, seen_at=world.now - 5)})
     await world.resolve()
     assert await world.resolver.last_known(NAME) == NEW
-    assert await world.resolver.last_known(NAME, is_here=lambda one: one == OLD) == OLD
+
+    async def is_here(found: Resolution) -> bool:
+        return found == OLD
+
+    assert await world.resolver.last_known(NAME, is_here=is_here) == OLD
     for number in range(10):
         await world.resolve(Name.of_tag("reg.test", "app", f"other{number}"))
     assert await world.resolver.last_known(NAME) == NEW

@@ -74,6 +74,12 @@ EXAMPLES = {
     ),
     "tag-moves-before-an-outage": _moves_and_fails(OPEN_INDEX),
     "file-changes-before-an-outage": _moves_and_fails(FILE),
+    "new-file-is-known-only-to-a-token": _history(
+        _listed(FILE, "x"), _step("push", FILE), _step("pull", "c", "alice", FILE, then=0.5), pools="xyy"
+    ),
+    "new-image-is-pulled-past-the-node": _history(
+        _listed(CLOSED, "x"), _step("push", CLOSED), _step("pull_past", "c", "alice", CLOSED), pools="xyy"
+    ),
     "branch-moves-before-an-outage": _moves_and_fails(MODEL),
     "only-one-version-fits": _history(_listed(FILE), _step("push_and_fail", FILE), TRY, has_small_caches=True),
     "cleanup-leaves-the-index": _history(
