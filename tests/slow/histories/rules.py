@@ -395,7 +395,8 @@ class Keeping:
     def _agreed(self, tag: str) -> tuple[list[Machine], int] | None:
         """The nodes that match a tag's entry, and its number of copies; None unless all nodes have that entry."""
         entries = {one.listed.get(tag) for one in self._machines}
-        if len(entries) > 1 or (entry := entries.pop()) is None:
+        digests = {one.pinned.get(tag) for one in self._machines}
+        if len(entries) > 1 or len(digests) > 1 or (entry := entries.pop()) is None:
             return None
         matching = [one for one in self._machines if entry[0] in (None, EACH_POOL, one.pool)]
         return matching, entry[1] or len(matching)
