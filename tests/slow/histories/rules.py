@@ -369,7 +369,9 @@ class Keeping:
             before = self._newest.pop((tag, architecture), None)
             usable = [image for one, image in whole.items() if one.parts_of(image) == image.by_platform[architecture]]
             newest = max(usable, key=lambda one: one.number, default=None)
-            if before is not None and not is_excused and (newest is None or newest.number < before.number):
+            is_pinned = newest is not None and any(one.pinned.get(tag) == newest.id for one in self._machines)
+            is_lost = before is not None and (newest is None or (newest.number < before.number and not is_pinned))
+            if is_lost and not is_excused:
                 raise Violation(3, f"{before} for {architecture} was given up, and upstream does not provide it")
             if newest is not None:
                 self._newest[tag, architecture] = newest
@@ -547,7 +549,8 @@ class Keeping:
 
     def is_served_after_deletion(self, machine: Machine, image: Version) -> bool:
         is_deleted = not self._upstream.has(image) and self._upstream.outage is None
-        return is_deleted and self._has_witness(machine, image)
+        is_kept_for_platform = any(one.parts_of(image) == machine.parts_of(image) for one in self._copies(image.tag))
+        return is_deleted and is_kept_for_platform and self._has_witness(machine, image)
 
     async def check_wait(self, machine: Machine, tag: str) -> None:
         """`peerd wait` must not succeed while a node lacks what the newest list asks of it."""
@@ -558,6 +561,8 @@ class Keeping:
         began = max(newest.process.started_at if newest.process else math.inf, time.monotonic() - 100)
         if newest.list_changed_at.get(tag, 0) <= began + 1 or (machine.process and machine.process.started_at > began):
             return  # A node cannot tell that a list is new if it has started with it.
+        if newest.is_list_empty:
+            return  # It may have been emptied before the node has read it.
         pool, copies = newest.listed[tag]
         matching = [one for one in self._machines if one.process and pool in (None, EACH_POOL, one.pool)]
         having = [one for one in self._machines if any(image.tag == tag for image in self._ready(one))]

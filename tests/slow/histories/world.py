@@ -129,6 +129,7 @@ class World:
         await asyncio.gather(*self._clients)
         self.steps_begun += 1
         await self.outage(None)
+        self._check()
         for name, machine in self.machines.items():
             await self.free(name)
             await self.restore_list(name)
@@ -202,6 +203,7 @@ class World:
         """An outage begins when a node has read the name of the new version, and downloads its first bytes."""
         ready = self.keeping.safely_ready(tag)
         self.upstream.push(tag)
+        self._check()
         self.upstream.fails_in_download = True
         await asyncio.sleep(FAILING_SECONDS)
         self.keeping.check_still_kept(ready)
