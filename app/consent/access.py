@@ -337,7 +337,7 @@ class Access:
             return True
         version: Version[ManifestStat | None] = Version(manifest.key, None)
         for identity in filter(None, (*subject.identities, await manifest.node_identity())):
-            if await self.gate.was_granted(subject, identity, version):
+            if await self.gate.may_read_in_outage(subject, identity, version):
                 return True
         return False
 

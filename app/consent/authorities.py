@@ -171,7 +171,8 @@ class FileAuthority(Authority[ResolvedFile]):
     async def _is_here(self, identity: Identity, known: Resolution) -> bool:
         if not self._library.keys.has_whole(self._location.url, known):
             return False
-        return await self._gate.was_granted(self._subject, identity, await self._version_in_outage(identity, known))
+        version = await self._version_in_outage(identity, known)
+        return await self._gate.may_read_in_outage(self._subject, identity, version)
 
     async def _version_in_outage(self, identity: Identity, known: Resolution) -> Version[ResolvedFile]:
         if identity.authorization is not None and known.validator is not None and not known.validator.is_unique:

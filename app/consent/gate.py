@@ -344,6 +344,14 @@ class Gate:
 
     # Without an answer
 
+    async def may_read_in_outage(self, subject: Subject[T], identity: Identity, version: Version[T]) -> bool:
+        """Whether an identity would get a version now if upstream gave no answer."""
+        if (key := version.key) is None:
+            return False
+        is_deleted = self.kept.is_deleted(key, subject.scope)
+        report = await self._report(subject, key)
+        return await self._verdict(subject, identity, version, report, is_deleted=is_deleted) is not None
+
     async def _fallback(self, subject: Subject[T], authority: Authority[T]) -> Fallback[Version[T]] | None:
         """What the client gets if upstream does not answer: the version that needs the least evidence of an outage."""
         found: list[Fallback[Version[T]]] = []

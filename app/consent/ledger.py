@@ -94,6 +94,8 @@ class Ledger:
             return None  # No need to compute a fingerprint.
         grantees = await self._grantees(subject, identity, is_accepted=False)
         refusable = grantees + await self._grantees_within(subject, identity, is_accepted=False)
+        # A holder takes its own 404 for a deletion too, but an outage may have begun before it could ask.
+        is_deleted = is_deleted or (identity.is_lasting and report.is_kept)
         if any(is_refused(self._records.refusals, one, key, is_deleted=is_deleted) for one in refusable):
             return None
         decide = partial(without_upstream, is_anonymous=is_anonymous, is_fixed=subject.fixed is not None)

@@ -128,6 +128,7 @@ class Records:
             is_from_host=is_from_host,
             is_in_scope=(scope, True) in holding,
             is_in_closed_image=(scope, False) in holding,
+            is_kept=(entry := self._cache.get(key)) is not None and self._cache.is_kept(entry),
         )
 
     def is_open(self, image: HeldImage, scope: Name) -> bool:

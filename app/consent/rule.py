@@ -139,6 +139,7 @@ class Report(BaseModel):
         is_in_scope: whether a containerd has the content in an *open* image of that repository: one that was imported,
             or is known to be public. Nodes before 0.3.0 take all images for open.
         is_in_closed_image: the same for any other image of that repository.
+        is_kept: whether a node keeps the content for an entry of its list. Nodes up to 0.4.0 do not say so.
     """
 
     model_config = ConfigDict(frozen=True)
@@ -148,6 +149,7 @@ class Report(BaseModel):
     is_from_host: bool = False
     is_in_scope: bool = False
     is_in_closed_image: bool = False
+    is_kept: bool = False
 
     def __or__(self, other: "Report") -> "Report":
         """What two nodes know together."""
@@ -157,6 +159,7 @@ class Report(BaseModel):
             is_from_host=self.is_from_host or other.is_from_host,
             is_in_scope=self.is_in_scope or other.is_in_scope,
             is_in_closed_image=self.is_in_closed_image or other.is_in_closed_image,
+            is_kept=self.is_kept or other.is_kept,
         )
 
     @property

@@ -72,6 +72,16 @@ EXAMPLES = {
         _step("pull", "a", None, OTHER, then=0.3),
         pools="xyy",
     ),
+    "holder-has-missed-a-deletion": _history(
+        _listed(CLOSED, "x"),
+        _step("read", "c", None, CLOSED, then=2),
+        _step("kill", "a"),
+        _step("delete", CLOSED),
+        _step("read", "c", None, CLOSED, then=2),
+        _step("outage", "502"),
+        _step("start", "a", then=7),
+        pools="xyy",
+    ),
     "tag-moves-before-an-outage": _moves_and_fails(OPEN_INDEX),
     "file-changes-before-an-outage": _moves_and_fails(FILE),
     "new-file-is-known-only-to-a-token": _history(

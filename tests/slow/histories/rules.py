@@ -289,7 +289,8 @@ class Keeping:
         self._destroyed: set[tuple[str, str]] = set()
         self._rotten: dict[tuple[str, str], Any] = {}
         self._ever_listed: set[str] = set()
-        self._kept_by_robot: set[Version] = set()
+        self._kept_by_robot: set[str] = set()
+        """The parts that a holder has got with the credential of the nodes."""
 
     def destroyed(self, node: str, tag: str | None = None, *, is_rot: bool = False) -> None:
         """A step has destroyed a node's copy of one tag, or of all. Rot is not noticed at once."""
@@ -337,7 +338,7 @@ class Keeping:
                 if not machine.has(image) and self._rotten.get((machine.name, image.tag)) is not machine.process:
                     raise Violation(4, f"{machine.name} calls {image} ready, but lacks its bytes")
                 if self._was_given(image, machine, ROBOT) and self._upstream.has(image):
-                    self._kept_by_robot.add(image)
+                    self._kept_by_robot.update(machine.parts_of(image))
         is_up = self._upstream.outage in (None, LOGINS_FAIL)
         self._was_upstream = set(filter(self._upstream.current, self._upstream.tags)) if is_up else set()
         self._was_upstream.update(filter(self._may_be_giving_way, {tag for _, tag in listed}))
@@ -506,7 +507,7 @@ class Keeping:
             return self._was_seen(image)
         if not is_image(image.tag):
             return self._is_public_copy_ready(machine, image)
-        if not (self._may_keep(machine, image) and image in self._kept_by_robot):
+        if not (self._may_keep(machine, image) and self._kept_by_robot.issuperset(machine.parts_of(image))):
             return False
         if self._is_refusal_in_flight(image):
             return False
