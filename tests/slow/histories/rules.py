@@ -289,8 +289,8 @@ class Keeping:
         self._destroyed: set[tuple[str, str]] = set()
         self._rotten: dict[tuple[str, str], Any] = {}
         self._ever_listed: set[str] = set()
-        self._kept_by_robot: set[str] = set()
-        """The parts that a holder has got with the credential of the nodes."""
+        self._has_nodes_grant: dict[tuple[Machine, Version], bool] = {}
+        """Whether a holder was accepted with the credential of the nodes, or could learn from one that was."""
 
     def destroyed(self, node: str, tag: str | None = None, *, is_rot: bool = False) -> None:
         """A step has destroyed a node's copy of one tag, or of all. Rot is not noticed at once."""
@@ -338,10 +338,21 @@ class Keeping:
                 if not machine.has(image) and self._rotten.get((machine.name, image.tag)) is not machine.process:
                     raise Violation(4, f"{machine.name} calls {image} ready, but lacks its bytes")
                 if self._was_given(image, machine, ROBOT) and self._upstream.has(image):
-                    self._kept_by_robot.update(machine.parts_of(image))
+                    self._has_nodes_grant[machine, image] = True
+                elif (machine, image) not in self._has_nodes_grant:
+                    self._has_nodes_grant[machine, image] = self._can_inherit(machine, image)
         is_up = self._upstream.outage in (None, LOGINS_FAIL)
         self._was_upstream = set(filter(self._upstream.current, self._upstream.tags)) if is_up else set()
         self._was_upstream.update(filter(self._may_be_giving_way, {tag for _, tag in listed}))
+
+    def _with_nodes_grant(self, machine: Machine, image: Version) -> list[Machine]:
+        """The nodes that have it for the parts that a machine needs."""
+        alike = (one for one in self._machines if one.parts_of(image) == machine.parts_of(image))
+        return [one for one in alike if self._has_nodes_grant.get((one, image))]
+
+    def _can_inherit(self, machine: Machine, image: Version) -> bool:
+        reachable = (one for one in self._with_nodes_grant(machine, image) if one.process and not one.is_cut_off)
+        return not machine.is_cut_off and any(one.has(image) for one in reachable)
 
     def _may_be_giving_way(self, tag: str) -> bool:
         """Whether upstream has just told a node that is short of room that it has a tag. The answer is in flight."""
@@ -507,11 +518,13 @@ class Keeping:
             return self._was_seen(image)
         if not is_image(image.tag):
             return self._is_public_copy_ready(machine, image)
-        if not (self._may_keep(machine, image) and self._kept_by_robot.issuperset(machine.parts_of(image))):
+        is_holder = image in self._ready(machine)
+        vouching = [one for one in self._with_nodes_grant(machine, image) if image in self._ready(one)]
+        if not (self._may_keep(machine, image) and (machine in vouching if is_holder else vouching)):
             return False
         if self._is_refusal_in_flight(image):
             return False
-        ends = (200, 404) if image in self._ready(machine) else (200,)
+        ends = (200, 404) if is_holder else (200,)
         return not consent.has_failed_login(machine.name, ROBOT, repository, until=ends)
 
     def _is_refusal_in_flight(self, image: Version) -> bool:
