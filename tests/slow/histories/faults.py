@@ -74,7 +74,10 @@ FAULTS = {
         ("consent/ledger.py", "if hidden_from(node_in(subject.scope)) not in self._records.refusals:", "if False:"),
     ),
     "newest-name-wins": _fault(
-        4, {"list", "push_and_fail"}, ("reading/resolver.py", "or await is_here(one)", "or True")
+        4,
+        {"list", "push_and_fail"},
+        ("reading/resolver.py", "or await is_here(one)", "or True"),
+        ("consent/access.py", "and not await is_here(seen)", "and False"),
     ),
     "old-version-does-not-return": _fault(
         3,
