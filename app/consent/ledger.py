@@ -28,6 +28,7 @@ from app.consent.rule import (
 )
 from app.consent.subject import Subject, Version
 from app.content.key import ContentKey
+from app.content.location import ManifestInRegistry
 from app.content.names import Name
 from app.errors import UpstreamRefused
 from app.reading.fingerprints import Fingerprints
@@ -130,7 +131,9 @@ class Ledger:
         accepted = list(grantees)
         if subject.within is not None and subject.within.shows_access:
             accepted += await self._grantees_within(subject, identity, is_accepted=True)
-        self._grant(key, grantees, version.size, is_private=identity != ANONYMOUS)
+        is_private_manifest = identity != ANONYMOUS and isinstance(subject.location, ManifestInRegistry)
+        scope = subject.scope.identity if is_private_manifest else None
+        self._grant(key, grantees, version.size, is_private=identity != ANONYMOUS, scope=scope)
         if identity != ANONYMOUS:
             self._grant(subject.scope, grantees, None, is_private=False)
         for grantee in accepted:
@@ -138,9 +141,15 @@ class Ledger:
                 self._records.refusals.discard(mark)
 
     def _grant(
-        self, subject: ContentKey | Name, grantees: Sequence[str], size: int | None, *, is_private: bool
+        self,
+        subject: ContentKey | Name,
+        grantees: Sequence[str],
+        size: int | None,
+        *,
+        is_private: bool,
+        scope: str | None = None,
     ) -> None:
-        record = self.record(subject) | Record(is_private=is_private)
+        record = self.record(subject) | Record(is_private=is_private, scope=scope)
         for grantee in grantees:
             record = record.granted(grantee, size)
         self._records.put(subject, record)

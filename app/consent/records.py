@@ -151,7 +151,13 @@ class Records:
         blobs = (image.blobs for images in repositories.values() for image in images)
         digests = {entry.meta.digest for entry in self._cache}.union(*blobs)
         keys = [*(entry.meta.key for entry in self._cache), *map(ContentKey.of_digest, filter(None, digests))]
-        return {_identity(one) for one in keys} | {_identity(one) for one in (*repositories, *self._listed())}
+        scopes = {_identity(one) for one in (*repositories, *self._listed())} | self._of_cached_repositories()
+        return {_identity(one) for one in keys} | scopes
+
+    def _of_cached_repositories(self) -> set[str]:
+        """Only these records show that a refused credential was accepted before, so that its refusal must last."""
+        manifests = (entry.meta.key for entry in self._cache if entry.meta.kind == "manifest")
+        return {scope for key in manifests if (scope := self.get(key).scope) is not None}
 
 
 class Refusals:

@@ -92,6 +92,7 @@ class Record(BaseModel):
             BEFORE_RECORDS, or `node_in`, `opened_in` or `copied_in` a scope.
             A page that asks for a login may have status 200, but it has another size than the content.
             Of a scope: the grantees that got some of its content.
+        scope: of a private manifest: the identity of its repository, whose record must last as long.
     """
 
     model_config = ConfigDict(frozen=True)
@@ -100,6 +101,7 @@ class Record(BaseModel):
     is_refused: bool = False
     wants_password: bool = False
     grants: dict[str, int | None] = {}
+    scope: str | None = None
 
     def granted(self, grantee: str, size: int | None) -> "Record":
         """This record with a new or renewed grant. The oldest ones are dropped, but never PUBLIC or the node's.
@@ -128,6 +130,7 @@ class Record(BaseModel):
             is_refused=self.is_refused or other.is_refused,
             wants_password=self.wants_password or other.wants_password,
             grants=other.grants | self.grants,
+            scope=self.scope or other.scope,
         )
 
 

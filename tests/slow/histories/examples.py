@@ -154,6 +154,16 @@ EXAMPLES = {
         _step("revoke", "alice", then=2),
         _step("read", "c", "alice", MODEL, then=3),
     ),
+    "guesses-follow-a-refusal-after-a-restart": _history(
+        _step("read", "c", "alice", CLOSED_INDEX, then=2),
+        _step("kill", "c"),
+        _step("start", "c", then=2),
+        _step("revoke", "alice", then=3),
+        _step("read", "c", "alice", CLOSED_INDEX, then=0.5),
+        _step("guess_tokens", "c", CLOSED_INDEX),
+        with_credential="a",
+        has_small_tables=True,
+    ),
     "model-is-closed-before-an-outage": _history(
         _listed(MODEL, None, None),
         _step("make_private", repository_of(MODEL), then=2),
