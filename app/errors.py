@@ -195,7 +195,8 @@ def without_frames(error: _Error) -> _Error:
     """Remove the traceback from an error that is stored: it would keep frames alive, and with them open files."""
     cause: BaseException | None = error
     while cause is not None:  # Each may be in a reference cycle with its own frames.
-        cause.__traceback__, earlier = None, cause.__cause__ or cause.__context__
+        cause.__traceback__ = None
+        earlier = cause.__cause__ or cause.__context__
         cause.__cause__ = cause.__context__ = None
         cause = earlier
     return error

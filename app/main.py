@@ -61,7 +61,8 @@ def _leaf_errors(errors: BaseException) -> list[BaseException]:
 
 
 async def _serve_until_stopped(settings: Settings, environ: dict[str, str]) -> None:
-    stopping, ended = asyncio.Event(), asyncio.Event()
+    stopping = asyncio.Event()
+    ended = asyncio.Event()
     loop = asyncio.get_running_loop()
 
     def end() -> None:

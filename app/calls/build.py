@@ -50,9 +50,15 @@ class Cluster:
         tasks: Tasks,
         rng: random.Random,
     ) -> None:
-        self.gossip, self.others, self.peer_delay = gossip, OtherNodes(gossip, client), client.delays.timeout
-        self._settings, self._shared, self._metrics = settings, shared, metrics
-        self._leases, self._ranking, self._bitfields = Leases(), Ranking(time.monotonic, rng), Bitfields(rng)
+        self.gossip = gossip
+        self.others = OtherNodes(gossip, client)
+        self.peer_delay = client.delays.timeout
+        self._settings = settings
+        self._shared = shared
+        self._metrics = metrics
+        self._leases = Leases()
+        self._ranking = Ranking(time.monotonic, rng)
+        self._bitfields = Bitfields(rng)
         self._schedule = OwnSchedule()
         download = Limit(settings.download_limit, OwnSchedule(), tasks, waited=metrics.download_waited.inc)
 
@@ -82,7 +88,8 @@ class Cluster:
         self, core: Core, consent: Consent, hubs: Mapping[str, Hub], threads: Threads, more: Sequence[Route]
     ) -> App:
         """The application for `--peer-addr`, of a node that has gossip. `more` serves the other calls of `table`."""
-        settings, flights = self._settings, core.reader.flights
+        settings = self._settings
+        flights = core.reader.flights
         listener = PeerListener(
             core.cache,
             flights,

@@ -245,7 +245,8 @@ class NameRoutes:
         ]
 
     async def _resolve(self, question: _Question) -> bytes:
-        location, delegate = question.location(), self._delegate(question)
+        location = question.location()
+        delegate = self._delegate(question)
         match location:
             case FileAtUrl():
                 found = await self._library.resolve(location, delegate)
@@ -290,7 +291,8 @@ def _answering(answer: Callable[[_Question], Coroutine[Any, Any, bytes]]) -> Han
     in_flight: dict[bytes, asyncio.Task[bytes]] = {}
 
     async def handler(_request: Request, text: bytes) -> Response:
-        question, work = _Question.model_validate_json(text), in_flight.get(text)
+        question = _Question.model_validate_json(text)
+        work = in_flight.get(text)
         if work is None:
             work = in_flight[text] = asyncio.get_running_loop().create_task(answer(question), name="answer a node")
             work.add_done_callback(mark_retrieved)

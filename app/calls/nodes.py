@@ -66,7 +66,9 @@ class OtherNodes:
 
         The next name is taken only when that node can be asked.
         """
-        answers, errors, pending = {}, {}, iter(names)
+        answers: dict[str, Answered] = {}
+        errors: dict[str, SourceError] = {}
+        pending = iter(names)
 
         async def ask_next() -> None:
             for name in pending:

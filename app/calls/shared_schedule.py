@@ -44,7 +44,8 @@ class SharedSchedule:
 
     async def book(self, seconds: float, *, is_urgent: bool) -> Booking:
         """Book time with the first scheduler that answers, or in this node's own schedule."""
-        loop, wanted = asyncio.get_running_loop(), WantedTime(seconds, is_urgent)
+        loop = asyncio.get_running_loop()
+        wanted = WantedTime(seconds, is_urgent)
         for _ in range(ASKED_MAX):
             if (scheduler := self._scheduler(loop.time())) is None:
                 break

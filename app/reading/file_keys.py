@@ -68,10 +68,12 @@ class FileKeys:
 
     async def _copies(self, location: FileAtUrl, version: Resolution) -> list[ContentKey]:
         """The keys of the copies that do not match the digest in the path, and then the one to use."""
-        first, named = await self._first_key(location, version), digest_in_path(location.url)
+        first = await self._first_key(location, version)
+        named = digest_in_path(location.url)
         if first is None:
             return []
-        keys, wrong = [first], set[Digest]()
+        keys = [first]
+        wrong: set[Digest] = set()
         while named is not None and len(keys) < COPIES_MAX:
             found = await self.digest_of(keys[-1])
             if found is None or found == named or found in wrong:
@@ -127,7 +129,8 @@ class FileKeys:
 
     async def note_digest(self, key: ContentKey, digest: Digest, size: int | None) -> None:
         """Store the digest of the file under a key, and offer it to other nodes."""
-        name, found = Name.of_copy(key.text), Resolution(size, digest)
+        name = Name.of_copy(key.text)
+        found = Resolution(size, digest)
         self._unsaved[name] = found
         await self._resolver.note(name, found)
         if (saved := self._resolver.remembered(name)) is not None and saved.digest == digest:

@@ -142,7 +142,8 @@ class Cluster:
 
     def carried(self, server: Member | None, asker: Member) -> None:
         """Count a chunk sent by a node, or by upstream if `server` is None."""
-        self.chunks_in_vain += asker.name not in self._readers
+        if asker.name not in self._readers:
+            self.chunks_in_vain += 1
         into = self._zone(_index(asker))
         if server is None or self._zone(_index(server)) != into:
             self.copies_into[into] += 1

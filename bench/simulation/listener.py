@@ -53,7 +53,8 @@ class Listener:
         if request.done:
             return
         self._requests[request] = None
-        content, chunk = request.flight.holding.content, request.flight.chunk
+        content = request.flight.holding.content
+        chunk = request.flight.chunk
         holding = self._holdings.get(content.name)
         bits = None if holding is None else holding.bits
         if holding is not None and holding.bits >> chunk & 1:
@@ -108,7 +109,9 @@ class Listener:
             self._fetch(request.flight.holding.content, request.flight.chunk)
             self._answer(request, ReplyKind.COMING, bits=bits)
             return
-        name, chunk, asker = request.flight.holding.content.name, request.flight.chunk, request.asker.member
+        name = request.flight.holding.content.name
+        chunk = request.flight.chunk
+        asker = request.asker.member
         same_zone = asker.zone == self._member.zone
         lease = self._leases.ask(name, chunk, asker.name, same_zone=same_zone, without=request.without)
         self._answer(request, lease.answer, lease.alternates, bits)
@@ -128,7 +131,9 @@ class Listener:
         return bits if self._choices.bit_fields else None
 
     def _send(self, request: Request, holding: Holding) -> None:
-        name, chunk, asker = holding.content.name, request.flight.chunk, request.asker
+        name = holding.content.name
+        chunk = request.flight.chunk
+        asker = request.asker
         if not self._admission.admit(name, chunk, CHUNK_SIZE_BYTES, is_awaited=request.is_awaited):
             alternates = self._admission.alternates(name, chunk, asker.member.name)
             self._answer(request, ReplyKind.BUSY, alternates, holding.bits)
@@ -139,6 +144,7 @@ class Listener:
         self._up.send(request.transfer)
 
     def _sent(self, request: Request, bits: int | None) -> None:
-        name, chunk = request.flight.holding.content.name, request.flight.chunk
+        name = request.flight.holding.content.name
+        chunk = request.flight.chunk
         self._admission.ended(name, chunk)
         request.asker.arrive(request, bits)

@@ -77,11 +77,13 @@ class Names:
 
     async def call(self, member: Member, path: str, read: Callable[[bytes], T], body: bytes, **_options: bool) -> T:
         """As `PeerClient.call`."""
-        server, arrived = self._cluster.node(member.name), asyncio.Event()
+        server = self._cluster.node(member.name)
+        arrived = asyncio.Event()
         if not server.alive and not (server.without_power and server in self._node.contacts):
             await asyncio.sleep(self._node.connect_in_vain(server) if server.without_power else 2 * LATENCY_SECONDS)
             raise Unreachable("accepts no connection")
-        began, is_new = self._events.now, server not in self._node.contacts
+        began = self._events.now
+        is_new = server not in self._node.contacts
         self._node.send(server, arrived.set)
         try:
             async with asyncio.timeout(max(QUESTION_SECONDS, self.delays.timeout())):

@@ -86,7 +86,8 @@ class Node:
         self.names = Names(self, cluster, self._delays)
         self.requests = 0
         self.contacts: set[Node] = set()
-        self._prefetches, self._prefetches_max = 0, PREFETCHES
+        self._prefetches = 0
+        self._prefetches_max = PREFETCHES
         self._queue: Queue[tuple[Holding, int]] = Queue()
         self._run_seconds = 0.0
         self._pulls = 0
@@ -181,7 +182,8 @@ class Node:
         if flight is not None:
             self._urge(flight, awaited=awaited)
             return flight
-        length, stop = alone(holding.content.chunks * CHUNK_SIZE_BYTES, CHUNK_SIZE_BYTES, may_expire=False), chunk + 1
+        length = alone(holding.content.chunks * CHUNK_SIZE_BYTES, CHUNK_SIZE_BYTES, may_expire=False)
+        stop = chunk + 1
         if self._others(holding):
             length = min(length, _piece_of(holding, chunk).stop - chunk)
         while stop < min(chunk + length, holding.content.chunks) and not (holding.bits | holding.pending) >> stop & 1:
@@ -273,7 +275,8 @@ class Node:
         asyncio.gather(*(self._lease_piece(flight, one[0], one[-1] + 1) for one in pieces)).add_done_callback(go_on)
 
     async def _lease_piece(self, flight: Flight, start: int, stop: int) -> int:
-        name, piece = flight.holding.content.name, _piece_of(flight.holding, start)
+        name = flight.holding.content.name
+        piece = _piece_of(flight.holding, start)
         homes = self.roster.homes(self._cluster.hash_of(name, piece.start), without=self.ranking.failing())
         with suppress(TimeoutError):
             async with asyncio.timeout(LEASES_SECONDS):
@@ -292,7 +295,8 @@ class Node:
     def _grants(self, name: str, chunk: int, asker: "Node") -> bool:
         if asker is self:
             return self.listener.lease_holder(name, chunk) is None
-        holding, own = self.holdings.get(name), self._flights.get((name, chunk))
+        holding = self.holdings.get(name)
+        own = self._flights.get((name, chunk))
         is_here = (own and (own.chunk == chunk or own.is_in_progress)) or (holding and holding.bits >> chunk & 1)
         return self.alive and not is_here and self.listener.grants(name, chunk, asker.member)
 
@@ -316,7 +320,8 @@ class Node:
 
     def _land(self, flight: Flight, *, goes_on: bool) -> bool:
         """Cache the current chunk. Returns whether the run continues, which needs a source that `goes_on`."""
-        holding, content = flight.holding, flight.holding.content
+        holding = flight.holding
+        content = flight.holding.content
         stretch = flight.chunk // CHUNKS_PER_STRETCH
         if not holding.bits >> stretch * CHUNKS_PER_STRETCH & ((1 << CHUNKS_PER_STRETCH) - 1):
             self._cluster.advertise(self, f"{content.name}#{stretch}")
@@ -341,7 +346,8 @@ class Node:
             waiter(landed)
 
     def _wake(self, flight: Flight) -> None:
-        readers, flight.readers = flight.readers, []
+        readers = flight.readers
+        flight.readers = []
         for reader in readers:
             self._events.after(0.0, reader)
 
@@ -389,7 +395,8 @@ class Node:
             answer_seconds = min(answer_seconds, flight.selector.deadline.seconds_for(server.member.name))
         watch = Watch(CHUNK_SIZE_BYTES, self.ranking.usual_seconds(CHUNK_SIZE_BYTES), self._events.now, answer_seconds)
         request = Request(self, server, flight, role, self._events.now, without, watch)
-        flight.request, request.is_awaited = request, flight.want.awaited
+        flight.request = request
+        request.is_awaited = flight.want.awaited
         self.ranking.begin(server.member)
         if not self._is_checking:
             self._is_checking = True
@@ -439,7 +446,8 @@ class Node:
         if request.done:
             return
         self._is_over(request)
-        member, flight = request.server.member, request.flight
+        member = request.server.member
+        flight = request.flight
         name = flight.holding.content.name
         if answer is ReplyKind.FAILED:
             if self._events.now - request.sent_at >= SILENT_SECONDS:
@@ -480,7 +488,8 @@ class Node:
         if request.done or not self.alive:
             return
         self._is_over(request)
-        server, flight = request.server, request.flight
+        server = request.server
+        flight = request.flight
         self.ranking.served(server.member)
         self.ranking.sent(server.member, CHUNK_SIZE_BYTES, self._events.now - request.sent_at - request.held_seconds)
         self.bitfields.learn(flight.holding.content.name, server.member.name, bits or 0)
@@ -556,7 +565,8 @@ class _ClusterView:
         return [member.name for member in order]
 
     def _holders(self, chunk: int, key: str) -> Iterator[str]:
-        me, lacking = self.node.member.name, self.node.bitfields.lacking(self.content, chunk)
+        me = self.node.member.name
+        lacking = self.node.bitfields.lacking(self.content, chunk)
         for name in self.cluster.holders(key):
             if name != me and name not in lacking:
                 yield name

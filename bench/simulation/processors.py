@@ -68,7 +68,8 @@ class Processors:
         self._plan()
 
     def _plan(self) -> None:
-        self._changed_at, self._changes = self._events.now, self._changes + 1
+        self._changed_at = self._events.now
+        self._changes += 1
         if self._jobs:
             self._events.after(max(0.0, self._jobs[0][0] - self._served) / self._rate, self._end, self._changes)
 
@@ -112,7 +113,8 @@ class Process:
 
     def __init__(self, processors: Processors) -> None:
         self._processors = processors
-        self._loop, self._shaking = _Workers(processors, 1), _Workers(processors, HANDSHAKE_THREADS)
+        self._loop = _Workers(processors, 1)
+        self._shaking = _Workers(processors, HANDSHAKE_THREADS)
 
     def after_chunk(self, call: Callable[..., None], *args: Any) -> None:
         """Make a call after the work for a received chunk."""

@@ -77,7 +77,7 @@ def command(*, settings: Settings, node: Node | None) -> None:
 def _has_peers(node: Node) -> bool:
     """Whether the node knows another one. Nodes that have just been installed need a moment to find each other."""
     deadline = time.monotonic() + _PEERS_SECONDS_MAX
-    while sum(member.state == "alive" for member in api.members(node).members) < 2:
+    while sum(1 for member in api.members(node).members if member.state == "alive") < 2:
         if time.monotonic() > deadline:
             return False
         time.sleep(_POLL_SECONDS)

@@ -128,9 +128,11 @@ class Dialler:
         origin = route.origin
         proxy = route.proxy
         if proxy is None:
-            addresses, port = await self.guard.addresses(origin.host, origin.port, route.referrer), origin.port
+            addresses = await self.guard.addresses(origin.host, origin.port, route.referrer)
+            port = origin.port
         else:
-            addresses, port = await self.guard.proxy_addresses(proxy), proxy.origin.port
+            addresses = await self.guard.proxy_addresses(proxy)
+            port = proxy.origin.port
         connection = Connection(await self._connect(addresses, port))
         try:
             if proxy is not None and proxy.origin.scheme == "https":
