@@ -117,12 +117,12 @@ async def read_body(pieces: AsyncIterator[bytes], size_max: int = DOCUMENT_SIZE_
     return bytes(body)
 
 
-@lru_cache(maxsize=64)  # Each request for a chunk needs it.
 def hold_seconds(answer_seconds: float) -> float:
     """How long a node may hold the request for a client's chunk, if its response must begin within this time."""
     return min(answer_seconds / 2, WAIT_SECONDS_MAX)
 
 
+@lru_cache(maxsize=64)  # Each request for a chunk needs it.
 def content_path(key: ContentKey) -> str:
     """Return the path for a blob's chunks, with which its other paths begin."""
     return f"/contents/{quote(key.text, safe=':@')}"
