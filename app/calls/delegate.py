@@ -113,9 +113,8 @@ class NameDelegate:
                 timeout = self.client.delays.next_seconds() if resolutions and self.roster().cells else None
                 done, asking = await asyncio.wait(asking, timeout=timeout, return_when=asyncio.FIRST_COMPLETED)
                 resolutions += filter(None, (task.result() for task in done))
-                for one in resolutions:
-                    if sum(1 for other in resolutions if one.agrees_with(other)) >= AGREEING:
-                        return one
+                if (agreed := _agreed(resolutions)) is not None:
+                    return agreed
                 if resolutions and spare and not (done and asking):
                     asking.add(asyncio.create_task(self._resolution_by(spare.pop(0), location)))
                 elif not done and len(ahead) == AGREEING:  # The others are turning to this node.
@@ -194,6 +193,13 @@ class NameDelegate:
             except SourceUnavailable:
                 self.silent[member.name] = None
                 raise
+
+
+def _agreed(resolutions: Collection[Resolution]) -> Resolution | None:
+    for one in resolutions:
+        if sum(1 for other in resolutions if one.agrees_with(other)) >= AGREEING:
+            return one
+    return None
 
 
 class _Question(protocol.Document):

@@ -198,7 +198,7 @@ class Prefetcher:
     async def _turn(self, entry: Entry, worker: int) -> AbstractContextManager[None]:
         """Wait until this worker may fetch a chunk, within the returned block, or until there is nothing left to do."""
         plan = self._plans[entry]
-        while not (entry.whole or plan.has_failed) and self._is_wanted(entry) and self._flights.cursors.fits(entry):
+        while not self._is_over(entry) and self._flights.cursors.fits(entry):
             if self._may_fetch(entry):
                 if plan.whole or worker < plan.scanned:
                     break
@@ -217,7 +217,7 @@ class Prefetcher:
                 plan.link_share = self._asker.link_share(content)  # Also for the workers that already wait.
                 want = Want(awaited=False, file_order=plan.file_order)
                 async with host.prefetch(want, worker, lambda: plan.link_share):
-                    if entry.whole or plan.has_failed or not self._is_wanted(entry):
+                    if self._is_over(entry):
                         return
                     if entry.dropped_bytes != dropped or not self._flights.cursors.fits(entry):
                         self._stops[entry] = _Stop(self._cache.clock())  # It would fetch and evict in a circle.
@@ -262,6 +262,9 @@ class Prefetcher:
         """Workers wait outside the host's turns, which other files need."""
         is_held = self._plans[entry].content.is_background and self._flights.context.background.is_held
         return self._flights.has_room(entry) and not is_held
+
+    def _is_over(self, entry: Entry) -> bool:
+        return entry.whole or self._plans[entry].has_failed or not self._is_wanted(entry)
 
     def _is_wanted(self, entry: Entry) -> bool:
         if self._cache.get(entry.meta.key) is not entry:

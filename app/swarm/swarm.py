@@ -69,11 +69,28 @@ class Swarm:
         for source in self._local:
             yield from source.offers(content, chunk)
         view = _ClusterView(self, self._peers, content, self._chunk_size, want)
-        # A lazy start waits for its reads one after another, so each further home would delay it many times.
-        is_lazy = want.awaited and want.until <= chunk + 1 and content.size > CHUNKS_WITHOUT_PARTS * self._chunk_size
         # The first node of a crowd believes that it is alone. With long runs, all cells would depend on it.
         is_probe = bool(self.roster().cells) and not (want.own_chunks() or content.may_expire)
-        selector = SourceSelector(
+        selector = self._selector(view, chunk, want)
+        yield from self._peer_offers(view, selector, want)
+        roster = self.roster()
+
+        async def lease(planned: range) -> int:
+            if not want.awaited and self._nodes_joined_since(roster):
+                raise FetchDeferred("nodes joined while this request waited for upstream; asking them first")
+            stop = view.piece_of(chunk).stop if is_probe else view.run_stop(chunk)
+            return await self._lease(view, range(planned.start, min(planned.stop, stop)), selector)
+
+        if content.location is not None:
+            for attempt in self._upstream.offers(content, chunk):
+                yield RunOffer(attempt, lease)
+        yield from self._ask_again(chunk, view)
+
+    def _selector(self, view: "_ClusterView", chunk: int, want: Want) -> SourceSelector:
+        content = view.content
+        # A lazy start waits for its reads one after another, so each further home would delay it many times.
+        is_lazy = want.awaited and want.until <= chunk + 1 and content.size > CHUNKS_WITHOUT_PARTS * self._chunk_size
+        return SourceSelector(
             view,
             chunk,
             view.hash_of(chunk),
@@ -85,14 +102,17 @@ class Swarm:
             is_occupied=self._peers.ranking.is_occupied,
             timeout_min=self._peers.delays.timeout,
         )
+
+    def _peer_offers(self, view: "_ClusterView", selector: SourceSelector, want: Want) -> Iterator[Offer]:
+        """Yield the nodes that the selector names, until it is upstream's turn. Raises FetchDeferred."""
         while True:
             began = time.perf_counter()
             step = selector.next()
             self._discovery_duration.observe(time.perf_counter() - began)
             if isinstance(step, Postpone):
-                raise FetchDeferred(f"chunk {chunk} of {content.key}: the nodes that have it are busy")
+                raise FetchDeferred(f"chunk {selector.chunk} of {view.content.key}: the nodes that have it are busy")
             if not isinstance(step, Ask):
-                break
+                return
             if (offer := self._offer(step, view, selector)) is None:
                 selector.failed(step.member)
                 continue
@@ -101,17 +121,6 @@ class Swarm:
             if offer.reply.answer is ReplyKind.BUSY:
                 want.waits.busy_replies += 1
             selector.answered(step.member, offer.reply)
-        roster = self.roster()
-
-        async def lease(planned: range) -> int:
-            if not want.awaited and self._nodes_joined_since(roster):
-                raise FetchDeferred("nodes joined while this request waited for upstream; asking them first")
-            stop = view.piece_of(chunk).stop if is_probe else view.run_stop(chunk)
-            return await self._lease(view, range(planned.start, min(planned.stop, stop)), selector)
-
-        for attempt in self._upstream.offers(content, chunk) if content.location is not None else ():
-            yield RunOffer(attempt, lease)
-        yield from self._ask_again(chunk, view)
 
     def others(self, content: Content) -> int:
         """See `Asker`."""

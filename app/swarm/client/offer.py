@@ -97,30 +97,47 @@ class PeerOffer(NodeOffer):
 
     def _must_end(self, lane: Lane, now: float) -> bool:
         """Judge the current chunk of the request."""
-        peers = self.peers
-        request = self.request
-        size = len(self.request.chunk)
+        self._note_pace(lane, now)
+        watch = self._watch_of_chunk(lane, now)
+        received = self._arrived - self._chunks * watch.size if lane.has_answered else None
+        hold_seconds = self.request.wait_seconds if received is None else 0.0
+        state = watch.check(received, now, self.peers.delays.timeout(), hold_seconds)
+        self.reply = Reply(ReplyKind.FAILED, silent_seconds=watch.silent)  # Also if the connection fails now.
+        match state:
+            case RequestState.ON_TIME:
+                return False
+            case RequestState.STALLED:
+                self.peers.ranking.silent(self.request.member)
+                self.peers.bitfields.forget(self.request.content, self.name)
+                return True
+            case RequestState.SLOW:
+                # A node that still waits for the chunk itself is not a slow one.
+                if not (hold_seconds and self._has_lacked_chunk()):
+                    self.peers.ranking.lags(self.request.member, received or 0, watch.waited)
+                return self._leave_for_another(watch)
+
+    def _note_pace(self, lane: Lane, now: float) -> None:
         before = self._arrived
         self._arrived = lane.received + lane.pending()
-        chunks = lane.received // size
         if 0 < before < self._arrived:
-            peers.delays.sending(self.name, (now - lane.began) * (1 << 20) / self._arrived)
+            self.peers.delays.sending(self.name, (now - lane.began) * (1 << 20) / self._arrived)
+
+    def _watch_of_chunk(self, lane: Lane, now: float) -> Watch:
+        """Each chunk of a run has a separate watch."""
+        size = len(self.request.chunk)
+        chunks = lane.received // size
         if self._watch is None or chunks > self._chunks:
-            self._watch = Watch(size, self._usual_seconds(), now if chunks else lane.began, request.answer_seconds)
+            self._watch = Watch(size, self._usual_seconds(), now if chunks else lane.began, self.request.answer_seconds)
         self._chunks = chunks
-        received = self._arrived - chunks * size if lane.has_answered else None
-        held = request.wait_seconds if received is None else 0.0
-        verdict = self._watch.check(received, now, peers.delays.timeout(), held)
-        self.reply = Reply(ReplyKind.FAILED, silent_seconds=self._watch.silent)  # Also if the connection fails now.
-        if verdict is RequestState.STALLED:
-            peers.ranking.silent(request.member)
-            peers.bitfields.forget(request.content, self.name)
-        if verdict is not RequestState.SLOW:
-            return verdict is RequestState.STALLED
-        # A node that still waits for the chunk itself is not a slow one.
-        if not (held and self.name in peers.bitfields.lacking(request.content, request.index)):
-            peers.ranking.lags(request.member, received or 0, self._watch.waited)
-        if (other := self.another()) is not None:
-            peers.metrics.hedged.inc()
-            self.reply = Reply(ReplyKind.BUSY, [other], silent_seconds=self._watch.silent)
-        return other is not None
+        return self._watch
+
+    def _has_lacked_chunk(self) -> bool:
+        return self.name in self.peers.bitfields.lacking(self.request.content, self.request.index)
+
+    def _leave_for_another(self, watch: Watch) -> bool:
+        other = self.another()
+        if other is None:
+            return False
+        self.peers.metrics.hedged.inc()
+        self.reply = Reply(ReplyKind.BUSY, [other], silent_seconds=watch.silent)
+        return True

@@ -196,13 +196,7 @@ class PeerClient:
     def _chunk(self, request: ChunkRequest, span: ByteRange, lane: Lane) -> Reply:
         lane.began = time.perf_counter()
         chunk = request.chunk
-        optional = {
-            protocol.RUN_HEADER: span.stop if span.stop > chunk.stop else None,
-            protocol.WAIT_HEADER: int(1000 * request.wait_seconds),
-            protocol.CHUNKS_HEADER: request.held,
-        }
-        headers = {name: str(value) for name, value in optional.items() if value}
-        headers["Range"] = f"bytes={chunk.start}-{chunk.stop - 1}"
+        headers = _chunk_headers(request, span)
         path = protocol.content_path(request.key)
         body = None
         if request.without is not None:
@@ -210,10 +204,7 @@ class PeerClient:
             path = f"{path}/lease"
             body = json.dumps(lease).encode()
         with self._answer(request.member, path, headers, body, SILENCE_SECONDS, asker=lane) as response:
-            sent = ContentRange.parse(response.headers.get("Content-Range"))
-            run = sent.span if response.status == 206 and sent is not None else None
-            if run is None or run.start != chunk.start or not chunk.stop <= run.stop <= span.stop:
-                raise SourceLied(f"sent status {response.status} and {sent or 'no valid range'} for {headers['Range']}")
+            run = _run_in(response, chunk, span)
             sizes = [min(len(chunk), run.stop - start) for start in range(run.start, run.stop, len(chunk))]
             checksums = protocol.parse_checksums(response.headers.get(protocol.CHECKSUM_HEADER))
             if len(checksums) != len(sizes):
@@ -278,9 +269,7 @@ class PeerClient:
                     if response.read(1):
                         raise SourceLied("sent more data than requested")
                     return
-                if response.status not in _ANSWERS:  # 403: it has just started, and does not know this node yet.
-                    raise (failure if response.status == 403 else SourceLied)(f"sent status {response.status}")
-                response.read(protocol.DOCUMENT_SIZE_MAX)
+                _read_refusal(response)
         except (OSError, UnicodeError) as error:  # The address that a node announces may not be a valid host name.
             raise failure(str(error) or type(error).__name__) from error
         raise Declined(_reply_in(response))
@@ -301,6 +290,37 @@ def _connect(member: Member, tls: ssl.SSLContext | None, delays: Delays, seconds
     if tls is not None:
         connection.start_tls(tls, f"{member.name}.peerd")
     return connection
+
+
+def _chunk_headers(request: ChunkRequest, span: ByteRange) -> dict[str, str]:
+    chunk = request.chunk
+    headers = {"Range": f"bytes={chunk.start}-{chunk.stop - 1}"}
+    if span.stop > chunk.stop:
+        headers[protocol.RUN_HEADER] = str(span.stop)
+    if wait_milliseconds := int(1000 * request.wait_seconds):
+        headers[protocol.WAIT_HEADER] = str(wait_milliseconds)
+    if request.held:
+        headers[protocol.CHUNKS_HEADER] = request.held
+    return headers
+
+
+def _run_in(response: Response, chunk: ByteRange, span: ByteRange) -> ByteRange:
+    """Return the range of a response: all of `chunk`, and no more than up to the end of `span`. Raises SourceLied."""
+    sent = ContentRange.parse(response.headers.get("Content-Range"))
+    run = sent.span if response.status == 206 and sent is not None else None
+    if run is None or run.start != chunk.start or not chunk.stop <= run.stop <= span.stop:
+        asked = f"bytes={chunk.start}-{chunk.stop - 1}"
+        raise SourceLied(f"sent status {response.status} and {sent or 'no valid range'} for {asked}")
+    return run
+
+
+def _read_refusal(response: Response) -> None:
+    """Read an unsuccessful response, so that its connection can be used again. Raises if it is no `ReplyKind`."""
+    if response.status == 403:  # The node has just started, and does not know this one yet.
+        raise SourceUnavailable("sent status 403")
+    if response.status not in _ANSWERS:
+        raise SourceLied(f"sent status {response.status}")
+    response.read(protocol.DOCUMENT_SIZE_MAX)
 
 
 def _reply_in(response: Response) -> Reply:

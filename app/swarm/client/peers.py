@@ -203,9 +203,8 @@ class Peers:
             self.ranking.served(member)
         except Declined as declined:
             self.ranking.served(member)
-            if (
-                declined.reply.answer is ReplyKind.LACKS and declined.reply.chunks is None
-            ):  # It sent no bit field either.
+            has_nothing = declined.reply.answer is ReplyKind.LACKS and declined.reply.chunks is None
+            if has_nothing:
                 self.ranking.denied(member, what)
                 self.metrics.false_positives.inc()
             raise
@@ -213,8 +212,10 @@ class Peers:
             self.ranking.sent_false_data(member)
             raise
         except SourceError:
-            is_silent = time.perf_counter() - began >= SILENT_SECONDS
-            (self.ranking.silent if is_silent else self.ranking.failed)(member)
+            if time.perf_counter() - began >= SILENT_SECONDS:
+                self.ranking.silent(member)
+            else:
+                self.ranking.failed(member)
             raise
         finally:
             self.ranking.end(member)

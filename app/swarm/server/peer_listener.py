@@ -187,23 +187,32 @@ class PeerListener:
     async def _answer_if_here(self, asked: _Asked, entry: Entry | None) -> "Response | _ChunkAnswer | None":
         """Answer if this node has the bytes or is fetching them."""
         span = asked.span
-        began = time.monotonic()
         if entry is None or span.stop > entry.meta.size:
             return None
         if _has(entry, span):
             return await self._answer_from_cache(asked, entry)
+        return await self._answer_if_block_comes(asked, entry) or await self._answer_if_chunk_comes(asked, entry)
+
+    async def _answer_if_block_comes(self, asked: _Asked, entry: Entry) -> "Response | _ChunkAnswer | None":
+        span = asked.span
         parts = entry.parts
-        if parts is not None and len(span) <= BLOCK_BYTES and parts.is_coming(span):
-            await parts.arrival(span, max(asked.wait_seconds, COMING_SECONDS))
-            asked.held_seconds = time.monotonic() - began
-            if (block := parts.slice(span)) is not None:
-                return self._answer_with_block(asked, entry, block, is_from_disk=parts.is_from_disk(span))
-            if parts.is_coming(span):
-                return self._decline(202, entry, span.start)
+        if parts is None or len(span) > BLOCK_BYTES or not parts.is_coming(span):
+            return None
+        began = time.monotonic()
+        await parts.arrival(span, max(asked.wait_seconds, COMING_SECONDS))
+        asked.held_seconds = time.monotonic() - began
+        if (block := parts.slice(span)) is not None:
+            return self._answer_with_block(asked, entry, block, is_from_disk=parts.is_from_disk(span))
+        return self._decline(202, entry, span.start) if parts.is_coming(span) else None
+
+    async def _answer_if_chunk_comes(self, asked: _Asked, entry: Entry) -> "Response | _ChunkAnswer | None":
+        """If a client waits, hold the request until the chunk has arrived, but only once."""
+        span = asked.span
         chunks = span.chunks(entry.meta.chunk_size)
         is_awaited = bool(asked.wait_seconds)
         coming = next((index for index in chunks if self._flights.promise(entry, index, awaited=is_awaited)), None)
         if coming is not None and is_awaited and not asked.held_seconds:
+            began = time.monotonic()
             await self._flights.arrival(entry, coming, asked.wait_seconds)
             asked.held_seconds = time.monotonic() - began
         if _has(entry, span):
