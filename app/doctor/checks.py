@@ -224,28 +224,36 @@ def check_listeners(listeners: tuple[ListenerFacts, ...]) -> Iterator[Finding]:
     for listener in ("peer", "gossip"):
         facts = [one for one in listeners if one.listener == listener]
         subject = f"{listener} port"
-        for one in [one for one in facts if one.error is not None]:
-            yield failed(
-                subject,
-                f"{'this node' if one.is_this_node else one.member} does not answer at {one.address} ({one.error})",
-                "check that members can reach the address in --advertise-host"
-                if one.is_this_node
-                else f"open TCP port {one.address.rpartition(':')[2]} between nodes",
-            )
-        # One wrong CA can be the cause for many members.
-        for tls_fault in dict.fromkeys(one.tls_fault for one in facts if one.tls_fault is not None):
-            members = [
-                f"{'this node' if one.is_this_node else one.member} at {one.address}"
-                for one in facts
-                if one.tls_fault == tls_fault
-            ]
-            yield failed(
-                subject,
-                f"{', '.join(members)}: {tls_fault}",
-                "issue new certificates with `peerd certs issue`, from the CA that all members have in --tls-ca",
-            )
+        yield from _unreachable_listeners(subject, facts)
+        yield from _untrusting_listeners(subject, facts)
         if facts and all(one.error is None and one.tls_fault is None for one in facts):
             yield ok(subject, "1 member answers" if len(facts) == 1 else f"{len(facts)} of {len(facts)} members answer")
+
+
+def _unreachable_listeners(subject: str, facts: list[ListenerFacts]) -> Iterator[Finding]:
+    for one in facts:
+        if one.error is None:
+            continue
+        if one.is_this_node:
+            advice = "check that members can reach the address in --advertise-host"
+        else:
+            advice = f"open TCP port {one.address.rpartition(':')[2]} between nodes"
+        yield failed(subject, f"{_owner(one)} does not answer at {one.address} ({one.error})", advice)
+
+
+def _untrusting_listeners(subject: str, facts: list[ListenerFacts]) -> Iterator[Finding]:
+    """One finding for each fault, because one wrong CA can be the cause for many members."""
+    for tls_fault in dict.fromkeys(one.tls_fault for one in facts if one.tls_fault is not None):
+        members = [f"{_owner(one)} at {one.address}" for one in facts if one.tls_fault == tls_fault]
+        yield failed(
+            subject,
+            f"{', '.join(members)}: {tls_fault}",
+            "issue new certificates with `peerd certs issue`, from the CA that all members have in --tls-ca",
+        )
+
+
+def _owner(listener: ListenerFacts) -> str:
+    return "this node" if listener.is_this_node else listener.member
 
 
 def check_certificate(files: TlsFiles, node: str, now: dt.datetime) -> Finding:

@@ -66,6 +66,28 @@ async def _find_for_overlaybd(node: Node, location: FileAtUrl) -> Found:
     return found
 
 
+def _unmet_condition(
+    request: Request, asked: Conditions, headers: dict[str, str], last_modified: str | None
+) -> Response | None:
+    """The response 412 or 304 with the file's `headers`, if a condition of the request does not hold."""
+    etag = headers.get("ETag")
+    if_match = asked["if_match"]
+    # Firefox resumes a download with both headers, or only with the second if the file has no ETag.
+    unmodified_since = request.headers.get("If-Unmodified-Since") if if_match is None else None
+    if not (
+        conditions.if_match_holds(if_match, etag)
+        and conditions.if_unmodified_since_holds(unmodified_since, last_modified)
+    ):
+        name = "If-Match" if if_match is not None else "If-Unmodified-Since"
+        return problem(412, f"{name} does not match the file's current version", headers=headers)
+    if_none_match = asked["if_none_match"]
+    if not conditions.if_none_match_holds(if_none_match, etag) or (
+        if_none_match is None and not conditions.if_modified_since_holds(asked.get("if_modified_since"), last_modified)
+    ):
+        return Response(status_code=304, headers=headers)
+    return None
+
+
 async def answer_file(
     request: Request, found: Found, library: Access | Library, asked: Conditions, named: Mapping[str, str]
 ) -> Response:
@@ -82,19 +104,8 @@ async def answer_file(
         headers["Docker-Content-Digest"] = str(found.content.digest)
     if stat.last_modified is not None:
         headers["Last-Modified"] = stat.last_modified
-    if_match, if_none_match, since = asked["if_match"], asked["if_none_match"], asked.get("if_modified_since")
-    # Firefox resumes a download with both headers, or only with the second if the file has no ETag.
-    unmodified_since = request.headers.get("If-Unmodified-Since") if if_match is None else None
-    if not (
-        conditions.if_match_holds(if_match, etag)
-        and conditions.if_unmodified_since_holds(unmodified_since, stat.last_modified)
-    ):
-        name = "If-Match" if if_match is not None else "If-Unmodified-Since"
-        return problem(412, f"{name} does not match the file's current version", headers=headers)
-    if not conditions.if_none_match_holds(if_none_match, etag) or (
-        if_none_match is None and not conditions.if_modified_since_holds(since, stat.last_modified)
-    ):
-        return Response(status_code=304, headers=headers)
+    if (refusal := _unmet_condition(request, asked, headers, stat.last_modified)) is not None:
+        return refusal
     if stat.encoding is not None:
         headers["Content-Encoding"] = stat.encoding
     media_type = stat.media_type or _DEFAULT_TYPE
