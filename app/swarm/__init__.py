@@ -11,21 +11,23 @@ No node is in charge, and nodes need not agree. Each has its own view:
     roster      the nodes that are alive, from gossip.
     holders     the nodes that probably have a chunk: by the Bloom filters of gossip, and by the *bit fields* of their
                 chunks that nodes attach to requests and responses.
-    home        the node of the roster with the highest hash for a chunk. There is one in each cell, in each zone, and
-                over all zones. It does not download for others.
+    home        the node of the roster with the highest hash for a chunk. There is one over all zones, one in each
+                (availability) zone, and one in each *cell*, a part of a large zone. It does not download for others.
     lease       a home's permission to take the next step: to ask the next home, or after the last one, upstream. The
-                first node that asks gets it. It is only in the home's memory, and never expires.
+                first node that asks gets it. It is only in the home's memory. It is not returned and does not expire,
+                because its holder has the chunk afterwards. It only passes on when that node fails.
     ranking     the order of peers: by zone, then by recent speed per request. Those that failed lately are left out.
     deadline    2 s for a response. Nodes that are silent one after the other share it.
     delays      how late responses are in general. All time-outs grow with that, because slow is not dead.
 
-For each chunk, a `SourceSelector` asks holders, then the home, and with all leases upstream. The replies move it:
+For each chunk, a `SourceSelector` asks holders, then each home. Once it has all their leases, it asks upstream. The
+replies move it:
 
     reply      meaning                               the asker then
     --------   -----------------------------------   ----------------------------------------------------------------
     the chunk                                        checks its checksum, and is a holder itself
-    BUSY       I have it, but no place to upload     asks the *alternates* named in it, which have just received it
-    COMING     I am fetching it; so many bytes yet   asks again, as long as that number grows
+    BUSY       I have it, but upload to too many     asks the *alternates* named in it, which have just received it
+    COMING     I am fetching it, and have N bytes    asks again, as long as that number grows
     LACKS      I do not have it                      asks the next holder; a lease holder that says so has failed
     LEASE      from a home: it is your turn          asks the next home, or upstream
     TAKEN      from a home: this node has the lease  asks that node
@@ -41,13 +43,15 @@ A *holder*: the asker drops the incomplete chunk, and asks the next source.
 
 A *lease holder*: the home does not watch it, but the nodes that wait for it do. They notice a refused connection at
 once, silence after 2 s, and a fetch without progress after 3 s. Each then asks the home again, and names the failed
-node. The first gets the lease, and the home refers the others to it. Upstream sends that chunk a second time. A home
-also ignores the lease of a node that gossip reports as dead, when it needs the chunk itself.
+node. The first gets the lease, and the home refers the others to it. The home takes the asker's word for it. Upstream
+sends each chunk again that only the dead node had. Clients see a pause. A home that needs the chunk itself has nobody
+to tell it, so it also ignores the lease of a node that gossip reports as dead.
 
 A *home*: its leases are lost. Askers turn to the node with the next highest hash, which grants them anew. If three
 homes fail, or no node makes progress for 15 s, a node asks upstream without a lease.
 
-So a failure or a disagreement costs time and extra copies of some chunks, and nothing else.
+So a failure or a disagreement costs time and extra copies of some chunks. If the pause before a blob's first byte
+exceeds `--mirror-timeout`, containerd gets an error, and takes that blob from the registry.
 
 The modules
 -----------
