@@ -259,7 +259,8 @@ class Downloads:
 
     def check(self, visit: Visit, tag: str, path: str, reply: Reply, *, was_refused: bool) -> None:
         """Judge a node's response, and learn from it."""
-        if reply.status == 401 and visit.is_undisturbed:
+        # In an outage, a node may repeat the challenge that another node has got.
+        if reply.status == 401 and visit.is_undisturbed and self._upstream.outage in (None, LOGINS_FAIL):
             self._refused_at.setdefault((visit.machine, visit.user, tag), time.monotonic())
         if reply.status != 200:
             return

@@ -410,12 +410,18 @@ class World:
         machine, user = self.machines[name], self._user(person)
         image = self.upstream.pushed[tag][-1]
         self.consent.lose_grants(name, except_for=user)
+
+        async def use_own_secret(pod: str) -> None:
+            # A node repeats a response to the same client for a second, without noting the use.
+            await self._get(Visit(self, machine, user), image.path(image.id), user, {"User-Agent": pod})
+
         for number in range(SMALL_GRANTS_MAX + 1):
-            if number % (SMALL_GRANTS_MAX // 2 - 1) == 0:
-                await self._get(Visit(self, machine, user), image.path(image.id), user, {})
             token = f"pod{self.steps_begun}{name}{number}{TOKEN}"
+            if number % (SMALL_GRANTS_MAX // 2 - 1) == 0:
+                await use_own_secret(f"before {token}")
             self.upstream.users.add(token)
             await self._ask(machine, "HEAD", f"{image.path(image.id)}?ns={HOST}", {"Authorization": login(token)})
+        await use_own_secret(f"after {token}")
 
     async def guess_tokens(self, name: str, tag: str) -> None:
         """More than a small table of refusals takes."""
