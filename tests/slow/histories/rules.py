@@ -427,7 +427,7 @@ class Keeping:
 
     async def missing(self) -> Violation | None:
         """A listed image that a healthy cluster could have ready by now, but has not."""
-        if len({tuple(one.listed.items()) for one in self._machines}) > 1:
+        if self._do_lists_differ():
             return None  # Nodes wait for each other's lists.
         for tag in self._upstream.pushed:
             if (agreed := self._agreed(tag)) is None or not self._can_be_ready(tag):
@@ -452,6 +452,12 @@ class Keeping:
             if upstream and not self._is_open(image) and any(one["state"] == "ready" for one in goal["remarks"]):
                 return Violation(4, f"the holders of {image} do not find the registry again: {self._states()}")
         return None
+
+    def _do_lists_differ(self) -> bool:
+        """An invalid entry keeps the removed ones in force, but only at the nodes that have read them."""
+        written = {(tuple(one.listed.items()), frozenset(one.pinned.items())) for one in self._machines}
+        in_force = {tuple(one.process.node.goals._kept.entries or ()) for one in self._machines}
+        return len(written) > 1 or (any(one.has_typo for one in self._machines) and len(in_force) > 1)
 
     def _can_be_ready(self, tag: str) -> bool:
         """Whether the rules for an entry that follows its tag apply, and each of its platforms has a source."""
