@@ -49,6 +49,9 @@ class Table:
             self.delete(identity)
         return deleted
 
+    def __contains__(self, identity: object) -> bool:
+        return identity in self._oldest_first
+
     def __len__(self) -> int:
         return len(self._oldest_first)
 

@@ -91,10 +91,13 @@ class Records:
 
     def put(self, subject: ContentKey | Name, record: Record) -> None:
         """Replace a record. This also saves those that the disk has refused before."""
-        old = self._stored(_identity(subject))
-        if is_new := record != old or list(record.grants) != list(old.grants):
-            self._latest[_identity(subject)] = record
-            self._unsaved[_identity(subject)] = record
+        own = _identity(subject)
+        old = self._stored(own)
+        is_new = record != old or list(record.grants) != list(old.grants)
+        is_only_in_memory = bool(record.grants) and own not in self._table  # It was trimmed before its content came.
+        if is_new or is_only_in_memory:
+            self._latest[own] = record
+            self._unsaved[own] = record
         if self._unsaved:
             self._changes += 1
         try:

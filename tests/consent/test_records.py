@@ -109,3 +109,13 @@ async def test_fingerprints_are_the_same_in_every_process_and_differ_by_host() -
     one = await Fingerprints().of("Basic a", "reg.test")
     assert one == "6ba1079520d46eba92663ce6a25b4f65c518c0e64f2300c5249c9235537373a4"
     assert one not in (await Fingerprints().of("Basic b", "reg.test"), await Fingerprints().of("Basic a", "other.test"))
+
+
+async def test_record_that_was_trimmed_before_its_content_came_is_saved_again(cache: ChunkCache) -> None:
+    records = Records(cache, dict, limit=1)
+    records.put(cached(cache, b"other"), PRIVATE)
+    key = ContentKey.of_digest(Digest.of(b"data"))
+    records.put(key, PRIVATE)
+    assert Records(cache, dict).get(key) == Record()
+    records.put(cached(cache, b"data"), PRIVATE)
+    assert Records(cache, dict).get(key) == PRIVATE
