@@ -83,6 +83,12 @@ class Loop(VirtualLoop):
             task.add_done_callback(process.tasks.pop)
         return task
 
+    def cancel_timers(self, process: Any) -> None:
+        """Those of a process that has ended would still write to its disk."""
+        for timer in self._scheduled:
+            if timer._context.get(PROCESS) is process:
+                timer.cancel()
+
     def run_in_executor(self, executor, func, *args) -> asyncio.Future[Any]:
         outcome, results = self.create_future(), []
 

@@ -138,6 +138,7 @@ class Process:
             for task in self.tasks:
                 task.cancel()
             await asyncio.wait(self.tasks)
+        asyncio.get_running_loop().cancel_timers(self)
 
 
 class Machine:
