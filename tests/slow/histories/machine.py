@@ -254,12 +254,14 @@ class Machine:
         except (OSError, ValueError):
             return set()
         cache = self.process.node.cache if self.process and self.process.node else ()
-        return saved - {entry.meta.content_id for entry in cache if not cache.is_kept(entry)}
+        evictable = {entry.meta.content_id for entry in cache if not cache.is_kept(entry)}
+        return {version for version, parts in saved if evictable.isdisjoint(parts)}
 
 
 @lru_cache(64)
-def _versions_in(kept: str) -> set[str]:
-    return {held["version"] for held in json.loads(kept).values()}
+def _versions_in(kept: str) -> list[tuple[str, set[str]]]:
+    """With their parts. The version of a model is none of them."""
+    return [(held["version"], set(held["parts"])) for held in json.loads(kept).values()]
 
 
 @cache
