@@ -12,6 +12,8 @@ from tests.support.virtual_time import VirtualLoop
 PROCESS: ContextVar[Any] = ContextVar("process", default=None)
 """The process of the node whose code is running."""
 
+TICK_SECONDS = 1e-9
+
 _RESULTS: ContextVar[list[asyncio.Future[Any]]] = ContextVar("results")
 
 
@@ -19,7 +21,7 @@ def replace_clocks() -> None:
     """Let the module `time` follow a running loop. Call it before importing code that stores its functions."""
 
     def following(real: Callable[[], float], start: float) -> Callable[[], float]:
-        return lambda: real() if Loop.running is None else start + Loop.running._jumping.now
+        return lambda: real() if Loop.running is None else start + Loop.running.read_clock()
 
     time.time = following(time.time, 4e9)
     time.monotonic = following(time.monotonic, 1000.0)
@@ -62,6 +64,12 @@ class Loop(VirtualLoop):
         super().__init__()
         self._task_numbers = itertools.count()
         self._jumping.select = self._jump
+        self._last_reading = 0.0
+
+    def read_clock(self) -> float:
+        """Each reading is later than the one before, as on a real machine. Nodes order events by them."""
+        self._last_reading = max(self._jumping.now, self._last_reading + TICK_SECONDS)
+        return self._last_reading
 
     def _jump(self, seconds: float | None) -> list[Any]:
         """In place of the selector's system call. No socket or thread can wake this loop."""
