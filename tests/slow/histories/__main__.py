@@ -12,6 +12,8 @@ import sys
 import tempfile
 import time
 from collections import Counter
+from collections.abc import Iterator
+from contextlib import contextmanager, nullcontext
 from functools import partial
 from pathlib import Path
 
@@ -49,13 +51,13 @@ def outcome(folder: Path, seed: int | str, *, shrinks: bool, logs: bool) -> tupl
         if shrinks
         else history
     )
-    if logs:
-        print_logs()
-    again = play(short) if shrinks or logs else None
+    with printed_logs() if logs else nullcontext():
+        again = play(short) if shrinks or logs else None
     return f"{again or found}\n  {short}", tried
 
 
-def print_logs() -> None:
+@contextmanager
+def printed_logs() -> Iterator[None]:
     from tests.slow.histories.loop import PROCESS
 
     def with_node(record: logging.LogRecord) -> bool:
@@ -65,6 +67,12 @@ def print_logs() -> None:
     handler = logging.StreamHandler(sys.stdout)
     handler.addFilter(with_node)
     logging.basicConfig(level=logging.INFO, handlers=[handler], format="%(at)8.2f %(node)s %(message)s", force=True)
+    yield
+    silence_logs()
+
+
+def silence_logs() -> None:
+    logging.basicConfig(level=logging.ERROR, handlers=[logging.NullHandler()], force=True)
 
 
 def are_all_faults_found() -> bool:
@@ -97,7 +105,7 @@ def main() -> int:
     from tests.slow.histories.steps import seeds_with
     from tests.slow.histories.surroundings import replaced_surroundings
 
-    logging.basicConfig(level=logging.ERROR, handlers=[logging.NullHandler()])
+    silence_logs()
     gc.freeze()
     gc.set_threshold(50_000)
     began, count, violations = time.monotonic(), 0, 0
