@@ -296,12 +296,12 @@ class GoalReport:
 class GoalQuestion(Document):
     """Asks for all goals or for one. With `checks`, the holder of an image asks upstream for its version instead.
 
-    With `checks_parts` too, it asks for all its other parts.
+    With `part` too, it asks for that digest, if an image that it holds in the goal's repository has it.
     """
 
     goal: str | None = None
     checks: bool = False
-    checks_parts: bool = False
+    part: str | None = None
 
 
 @dataclass(frozen=True, slots=True)

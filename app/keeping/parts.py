@@ -14,8 +14,13 @@ from app.upstream import UpstreamSource
 REQUESTS_AT_ONCE = 8
 
 
-async def check_parts(image: ImageReference, manifests: Manifests, upstream: UpstreamSource) -> None:
+async def check_parts(
+    image: ImageReference, manifests: Manifests, upstream: UpstreamSource, *, only: str | None = None
+) -> None:
     """Ask for all that this platform needs below the first manifest of an image with a digest, except foreign layers.
+
+    `only` limits that to one digest. The image decides whether it is requested as a manifest or as a blob, because
+    upstream answers the wrong kind with 404.
 
     Raises:
         ContentUnknown: upstream lacks a part.
@@ -29,6 +34,8 @@ async def check_parts(image: ImageReference, manifests: Manifests, upstream: Ups
         if location != image.location:
             parts.append(location)
     parts += [blob.location for blob in walk.blobs.values() if not blob.urls]
+    if only is not None:
+        parts = [part for part in parts if digest_of(part) == only]
     slots = asyncio.Semaphore(REQUESTS_AT_ONCE)
 
     async def ask(part: ManifestInRegistry | BlobInRegistry) -> None:
@@ -42,3 +49,8 @@ async def check_parts(image: ImageReference, manifests: Manifests, upstream: Ups
     except ExceptionGroup as errors:
         first = errors.exceptions[0]
         raise (first if isinstance(first, PeerdError) else errors) from None
+
+
+def digest_of(part: ManifestInRegistry | BlobInRegistry) -> str:
+    """The digest by which a part is requested."""
+    return str(part.digest if isinstance(part, BlobInRegistry) else part.reference)

@@ -27,7 +27,7 @@ from app.keeping.facts import Statement
 from app.keeping.goal import Goal
 from app.keeping.holdings import Holding
 from app.keeping.kept_list import KeptList
-from app.keeping.parts import check_parts
+from app.keeping.parts import check_parts, digest_of
 from app.keeping.placement import ranked
 from app.keeping.rules import SeenVersion, version_to_keep
 from app.reading.manifests import Manifests
@@ -50,9 +50,6 @@ CHECK_SECONDS = 1.5
 GOSSIP_SECONDS = 10.0
 """How long a holder's answer about a deletion is remembered. By then, gossip has brought its statements."""
 
-PARTS_SECONDS = 10.0
-"""How often at most clients' 404s make a holder ask for all parts of an image."""
-
 
 class KeptVersions:
     """Only the entries of this node's own list count."""
@@ -62,7 +59,6 @@ class KeptVersions:
         self._others = others
         self._upstream = upstream
         self._manifests = manifests
-        self._checked_parts: TTLCache[str, None] = TTLCache(4096, PARTS_SECONDS, time.monotonic)
         self._leaving: set[str] = set()
         self._deleted: TTLCache[str, None] = TTLCache(4096, GOSSIP_SECONDS, time.monotonic)
 
@@ -155,7 +151,7 @@ class KeptVersions:
         for name, question in sorted(self._questions(location), key=lambda one: one[0] != me)[:ASKED_MAX]:
             answer = await (self.check(question) if name == me else self._ask(name, question))
             self._deleted.update({Statement.DELETED.about(part, scope.identity): None for part in answer.deleted})
-            if not question.checks_parts and (answer.is_at_upstream or answer.deleted):
+            if question.part is None and (answer.is_at_upstream or answer.deleted):
                 return answer.is_at_upstream
         return False
 
@@ -168,39 +164,49 @@ class KeptVersions:
             for goal in goals
             for name in ranked(goal.id, self.list.holders(goal, version))
         ]
+        goal_of_holder = {name: goal for goal in goals for name in self.list.holders(goal)}
+        other_platforms = self._of_other_platforms()
         return of_version or [
-            (name, GoalQuestion(goal=goal.id, checks=True, checks_parts=True))
-            for goal in goals
-            for name in sorted(self.list.holders(goal), key=lambda one: one != self.list.facts.me)[:ASKED_MAX]
+            (name, GoalQuestion(goal=goal_of_holder[name].id, checks=True, part=digest_of(location)))
+            for name in sorted(goal_of_holder, key=lambda one: one in other_platforms)
         ]
 
-    async def check_parts(self, image: ImageReference, version: str) -> None:
+    async def check_parts(self, image: ImageReference, version: str, *, only: str | None = None) -> None:
         """See `app.keeping.parts`."""
-        await check_parts(replace(image, digest=Digest.parse(version)), self._manifests, self._upstream)
+        await check_parts(replace(image, digest=Digest.parse(version)), self._manifests, self._upstream, only=only)
 
     async def check(self, question: GoalQuestion) -> GoalReports:
         """Ask upstream about an image that this node holds. Without a credential, it cannot tell."""
-        entries = self.list.entries_of(question.goal or "")
-        held = self.list.holdings.get(question.goal or "")
-        image = entries[0].goal.reference if entries else None
-        if not self._manifests.pull_through or held is None or not isinstance(image, ImageReference):
+        if not self._manifests.pull_through or (found := self._image_to_check(question)) is None:
             return GoalReports()
+        goal, image, held = found
         location = replace(image, digest=Digest.parse(held.version)).location
         try:
             if not await self._upstream.has_credential(location):
                 return GoalReports()
-            if not question.checks_parts:
+            if question.part is None:
                 await asyncio.wait_for(self._upstream.manifest_stat(location), CHECK_SECONDS)
                 return GoalReports(is_at_upstream=True)
-            if held.version not in self._checked_parts:
-                self._checked_parts[held.version] = None
-                await asyncio.wait_for(self.check_parts(image, held.version), CHECK_SECONDS)
+            await asyncio.wait_for(self.check_parts(image, held.version, only=question.part), CHECK_SECONDS)
         except ContentUnknown:
-            self.list.holdings.update(entries[0].goal.id, is_deleted=True)
+            self.list.holdings.update(goal.id, is_deleted=True)
             return GoalReports(deleted=list(held.parts))
         except (PeerdError, TimeoutError) as error:
             log.debug("%s could not be checked: %s", location, error)
         return GoalReports()
+
+    def _image_to_check(self, question: GoalQuestion) -> tuple[Goal, ImageReference, Holding] | None:
+        """That of the question's goal, or any of the same repository that has the question's part."""
+        entries = self.list.entries_of(question.goal or "")
+        if not entries or not isinstance(named := entries[0].goal.reference, ImageReference):
+            return None
+        for goal, image in self.list.images_of(scope_of(named.location)):
+            if (held := self.list.holdings.get(goal.id)) is None:
+                continue
+            is_meant = goal.id == question.goal if question.part is None else question.part in held.parts
+            if is_meant:
+                return goal, image, held
+        return None
 
     async def _ask(self, name: str, question: GoalQuestion) -> GoalReports:
         seconds = ASK_AND_CHECK_SECONDS if question.checks else ASK_SECONDS
