@@ -327,17 +327,18 @@ class Access:
         return max(filter(None, (seen, kept)), key=lambda one: one.seen_at, default=None)
 
     async def _is_here(self, tag: ManifestInRegistry, found: Resolution) -> bool:
-        """Whether containerd has a version of a tag, and the client may read it during an outage."""
+        """Whether containerd has a version of a tag, and the client may read all of it during an outage."""
         if found.digest is None:
             return False
         subject, manifest = self._manifest(by_digest(tag, found.digest))
-        if not self.gate.ledger.is_in_containerd(manifest.key, subject.scope, tag.host):
+        if not (parts := self.gate.ledger.parts_in_containerd(found.digest, subject.scope)):
             return False
         if subject.is_open_in_outage:
             return True
         version: Version[ManifestStat | None] = Version(manifest.key, None)
         for identity in filter(None, (*subject.identities, await manifest.node_identity())):
-            if await self.gate.may_read_in_outage(subject, identity, version):
+            may_read = await self.gate.may_read_in_outage(subject, identity, version)
+            if may_read and not await self.gate.ledger.is_any_refused(subject, identity, parts):
                 return True
         return False
 

@@ -27,6 +27,7 @@ from app.consent.rule import (
     without_upstream,
 )
 from app.consent.subject import Subject, Version
+from app.content.digest import Digest
 from app.content.key import ContentKey
 from app.content.location import ManifestInRegistry
 from app.content.names import Name
@@ -93,16 +94,25 @@ class Ledger:
         is_anonymous = identity == ANONYMOUS
         if not (is_anonymous or report.content.grants or report.scope.grants):
             return None  # No need to compute a fingerprint.
-        grantees = await self._grantees(subject, identity, is_accepted=False)
-        refusable = grantees + await self._grantees_within(subject, identity, is_accepted=False)
         # A holder takes its own 404 for a deletion too, but an outage may have begun before it could ask.
         is_deleted = is_deleted or (identity.is_lasting and report.is_kept)
-        if any(is_refused(self._records.refusals, one, key, is_deleted=is_deleted) for one in refusable):
+        grantees = await self._grantees(subject, identity, is_accepted=False)
+        if await self.is_any_refused(subject, identity, [key], is_deleted=is_deleted):
             return None
         decide = partial(without_upstream, is_anonymous=is_anonymous, is_fixed=subject.fixed is not None)
         former = self._passwords.get(subject.scope, []) if identity.is_lasting else []
         verdicts = (decide(report, subject.scope, one, version.standing) for one in (*grantees, *former))
         return next(filter(None, verdicts), None)
+
+    async def is_any_refused(
+        self, subject: Subject[Any], identity: Identity, keys: Collection[ContentKey], *, is_deleted: bool = False
+    ) -> bool:
+        """Whether this node has recorded a refusal that keeps an identity from any of this content."""
+        grantees = await self._grantees(subject, identity, is_accepted=False)
+        grantees += await self._grantees_within(subject, identity, is_accepted=False)
+        return any(
+            is_refused(self._records.refusals, one, key, is_deleted=is_deleted) for one in grantees for key in keys
+        )
 
     def _own_grant(self, subject: ContentKey | Name, scope: Name) -> Record:
         """The grant for this node itself, which reports leave out."""
@@ -112,9 +122,10 @@ class Ledger:
         """Whether content is not public, and this node's credential is refused in the scope."""
         return node_in(scope) in self._records.refusals and PUBLIC not in self.record(key).grants
 
-    def is_in_containerd(self, key: ContentKey, scope: Name, host: str) -> bool:
-        """Whether this node's containerd has content in an image of the scope."""
-        return self._records.report(key, scope, host).is_in_repository
+    def parts_in_containerd(self, digest: Digest, scope: Name) -> set[ContentKey]:
+        """All that this node's containerd has of the scope's images with this manifest or index."""
+        images = (image for image in self._records.images_in(scope) if digest in image.blobs)
+        return {ContentKey.of_digest(part) for image in images for part in image.blobs}
 
     def grantees(self, key: ContentKey) -> tuple[str, ...]:
         """The grantees of content in the record of this node, except refused ones."""
@@ -132,10 +143,10 @@ class Ledger:
         if subject.within is not None and subject.within.shows_access:
             accepted += await self._grantees_within(subject, identity, is_accepted=True)
         is_private_manifest = identity != ANONYMOUS and isinstance(subject.location, ManifestInRegistry)
-        scope = subject.scope.identity if is_private_manifest else None
-        self._grant(key, grantees, version.size, is_private=identity != ANONYMOUS, scope=scope)
+        facts = Record(is_private=identity != ANONYMOUS, scope=subject.scope.identity if is_private_manifest else None)
+        self._grant(key, subject.scope, grantees, version.size, facts)
         if identity != ANONYMOUS:
-            self._grant(subject.scope, grantees, None, is_private=False)
+            self._grant(subject.scope, subject.scope, grantees, None)
         for grantee in accepted:
             for mark in (hidden_from(grantee), *(mark_of(grantee, reach, key) for reach in Reach)):
                 self._records.refusals.discard(mark)
@@ -143,15 +154,15 @@ class Ledger:
     def _grant(
         self,
         subject: ContentKey | Name,
+        scope: Name,
         grantees: Sequence[str],
         size: int | None,
-        *,
-        is_private: bool,
-        scope: str | None = None,
+        facts: Record | None = None,
     ) -> None:
-        record = self.record(subject) | Record(is_private=is_private, scope=scope)
+        """Add grants and further `facts`. Those of this node's passwords stay, because other nodes pull with them."""
+        record = self.record(subject) | (facts or Record())
         for grantee in grantees:
-            record = record.granted(grantee, size)
+            record = record.granted(grantee, size, keep=self._passwords.get(scope, []))
         self._records.put(subject, record)
 
     async def record_use(self, subject: Subject[Any], identity: Identity, key: ContentKey) -> bool:
@@ -164,8 +175,8 @@ class Ledger:
         grants = self.record(key).grants
         sizes = [grants[one] for one in (*grantees, *former) if one in grants]
         if sizes and not any(one in self._records.refusals for one in grantees):
-            self._grant(key, grantees, sizes[0], is_private=False)
-            self._grant(subject.scope, grantees, None, is_private=False)
+            self._grant(key, subject.scope, grantees, sizes[0])
+            self._grant(subject.scope, subject.scope, grantees, None)
         return bool(sizes) or PUBLIC in grants
 
     async def record_refusal(
@@ -252,7 +263,7 @@ class Ledger:
         private = {key: grants for key in keys if PUBLIC not in (grants := self.record(key).grants)}
         if any(0 < len(grants) < GRANTS_MAX and copied_in(scope) not in grants for grants in private.values()):
             for key in private:
-                self._grant(key, [node_in(scope)], None, is_private=True)
+                self._grant(key, scope, [node_in(scope)], None, Record(is_private=True))
 
     # Grantees
 

@@ -134,6 +134,10 @@ class Records:
             is_kept=(entry := self._cache.get(key)) is not None and self._cache.is_kept(entry),
         )
 
+    def images_in(self, scope: Name) -> Sequence[HeldImage]:
+        """The images of a repository that containerd has."""
+        return self._images().get(scope, ())
+
     def is_open(self, image: HeldImage, scope: Name) -> bool:
         """Whether an image of containerd is known to need no credential."""
         if image.is_imported:

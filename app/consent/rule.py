@@ -1,7 +1,7 @@
 """What nodes know about upstream's consent, and who may read content while upstream does not answer. Pure."""
 
 import hashlib
-from collections.abc import Container
+from collections.abc import Collection, Container
 from dataclasses import dataclass, field
 from enum import Enum, StrEnum, auto
 from typing import Final
@@ -103,15 +103,15 @@ class Record(BaseModel):
     grants: dict[str, int | None] = {}
     scope: str | None = None
 
-    def granted(self, grantee: str, size: int | None) -> "Record":
-        """This record with a new or renewed grant. The oldest ones are dropped, but never PUBLIC or the node's.
+    def granted(self, grantee: str, size: int | None, *, keep: Collection[str] = ()) -> "Record":
+        """This record with a new or renewed grant. The oldest are dropped, but never PUBLIC, the node's, or `keep`.
 
         A grant among the newer half keeps its place, so that its use costs no write.
         """
         if (grantee, size) in list(self.grants.items())[-GRANTS_MAX // 2 :]:
             return self
         grants = {**self.without({grantee}).grants, grantee: size}
-        surplus = [one for one in grants if one != PUBLIC and not one.startswith(_NODE)][:-GRANTS_MAX]
+        surplus = [one for one in grants if one not in (PUBLIC, *keep) and not one.startswith(_NODE)][:-GRANTS_MAX]
         return self.model_copy(update={"grants": {one: grants[one] for one in grants if one not in surplus}})
 
     def without(self, grantees: Container[str]) -> "Record":

@@ -203,6 +203,20 @@ async def test_credential_in_use_is_not_pushed_out_by_tokens(gates: Gates) -> No
         assert [await node.admits(LAYER, one) for one in (ALICE, BOB)] == [True, False]
 
 
+async def test_tokens_do_not_push_out_the_password_of_the_nodes(gates: Gates) -> None:
+    holder, other = await gates.node(), await gates.node()
+    tokens = [Identity(f"Bearer {number}") for number in range(GRANTS_MAX + 6)]
+    holder.credential = other.credential = _of_node("shared")
+    gates.registry.sizes = dict.fromkeys((holder.credential, *tokens), SIZE)
+    with patch("app.reading.fingerprints.ITERATIONS", 1):
+        assert await holder.admits(LAYER)
+        gates.now += TTL_SECONDS
+        for token in tokens:
+            assert await holder.admits(LAYER, token)
+        gates.begin_outage()
+        assert await other.admits(LAYER)
+
+
 def _of_node(password: str) -> Identity:
     return Identity(f"Basic {password}", is_node=True)
 

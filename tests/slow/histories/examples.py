@@ -13,8 +13,8 @@ def _step(kind: str, *arguments: object, then: float = 0.0) -> Step:
     return Step(kind, arguments, then)
 
 
-def _history(*steps: Step, pools: str = "xxy", with_credential: str = "abc", **more: bool) -> History:
-    return History(1, 401, dict(zip("abcd", pools, strict=False)), with_credential, steps, **more)
+def _history(*steps: Step, pools: str = "xxy", with_credential: str = "abc", seed: int = 1, **more: bool) -> History:
+    return History(seed, 401, dict(zip("abcd", pools, strict=False)), with_credential, steps, **more)
 
 
 def _listed(tag: str, pool: str | None = None, copies: int | None = 1) -> Step:
@@ -89,6 +89,27 @@ EXAMPLES = {
     ),
     "new-image-is-pulled-past-the-node": _history(
         _listed(CLOSED, "x"), _step("push", CLOSED), _step("pull_past", "c", "alice", CLOSED), pools="xyy"
+    ),
+    "new-image-in-containerd-loses-a-part": _history(
+        _step("list", ALL, CLOSED_INDEX, "x", 1, then=7),
+        _step("push", CLOSED_INDEX),
+        _step("pull_past", "a", "alice", CLOSED_INDEX, then=0.5),
+        _step("lose", CLOSED_INDEX, "manifests"),
+        _step("read", "a", "alice", CLOSED_INDEX, then=2),
+        seed=34,
+    ),
+    "two-images-lose-a-part": _history(
+        _listed(CLOSED),
+        _listed(OTHER),
+        _step("read", "c", "alice", CLOSED, then=1),
+        _step("read", "c", "alice", OTHER, then=1),
+        _step("lose", CLOSED, "blobs", then=1),
+        _step("read", "c", "alice", CLOSED, then=2),
+        _step("lose", OTHER, "blobs"),
+        _step("read", "c", "alice", OTHER, then=2),
+    ),
+    "model-gives-way-on-a-full-disk": _history(
+        _listed(MODEL, "y"), _step("fill", "c", "full", then=2), _step("delete", MODEL, then=5)
     ),
     "branch-moves-before-an-outage": _moves_and_fails(MODEL),
     "only-one-version-fits": _history(_listed(FILE), _step("push_and_fail", FILE), TRY, has_small_caches=True),
