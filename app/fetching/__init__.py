@@ -30,16 +30,16 @@ A run is in one of these states (`state.FetchState`):
     -------------------   ----------------------------------------------------   ------------------------------
     STARTING              it is background work, and clients need the network    GIVING_WAY
                           the download limit allows its bytes                    that of the first offer
-    GIVING_WAY            clients are done, or it is the one run that may go     STARTING
-                          on after they have used the network for 30 s
+    GIVING_WAY            clients are done                                       STARTING
+                          clients have used the network for 30 s; one run only   STARTING
     AT_NODE               the peer or containerd declines, fails or stalls       that of the next offer
     QUEUED_FOR_UPSTREAM   the cluster's limit and the host allow a connection    AT_UPSTREAM
     AT_UPSTREAM           the host refuses a further connection                  QUEUED_FOR_UPSTREAM
                           the request fails                                      that of the next offer
     AT_NODE, AT_UPSTREAM  a chunk is complete, and the response has more         PAUSED
     PAUSED                the next chunk may be fetched, usually at once         AT_NODE or AT_UPSTREAM again
-                          it may not, and upstream is sending                    still PAUSED
-                          it may not, and a peer is sending                      ENDED
+                          it is too far ahead of clients, and upstream sends     still PAUSED
+                          it is too far ahead of clients, and a peer sends       ENDED
     any                   it is idle (see below), the connection is slow, or     ENDED
                           it is background work and a client needs the network
 
@@ -57,10 +57,11 @@ If a client leaves
 Its cursor is closed, which removes its pins. Other clients notice nothing. If it was the last one, the runs in flight
 continue, because it may come back and peers may wait for their chunks. A run is *idle*, and is ended, after 15 s in
 which no client reads the blob and no peer asks for one of the run's chunks. A run that is PAUSED because the cache has
-no room may be ended before that. A peer's request never starts a run.
+no room may be ended before that. A peer's request never starts a run: if none brings the chunk, the peer hears that this
+node lacks it, and the lease passes on.
 
-With `--prefetch`, new runs are still started for a minute after the last read; without it, none are. Complete chunks
-stay in the cache, and incomplete ones are dropped.
+With `--prefetch`, new runs are still started for a minute after the last read, and each can become idle too. Without
+it, none are started. Complete chunks stay in the cache, and incomplete ones are dropped.
 
 The modules
 -----------

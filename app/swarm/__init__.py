@@ -14,10 +14,10 @@ No node is in charge, and nodes need not agree. Each has its own view:
     home        the node of the roster with the highest hash for a chunk. There is one over all zones, one in each
                 (availability) zone, and one in each *cell*, a part of a large zone. It does not download for others.
     lease       a home's permission to take the next step: to ask the next home, or after the last one, upstream. The
-                first node that asks gets it. It is only in the home's memory. It is not returned and does not expire,
-                because its holder has the chunk afterwards. It only passes on when that node fails.
+                first node that asks gets it. It is only in the home's memory. It never expires: after the download,
+                it tells the home who has the chunk. It passes on only if that node fails or lacks the chunk.
     ranking     the order of peers: by zone, then by recent speed per request. Those that failed lately are left out.
-    deadline    2 s for a response. Nodes that are silent one after the other share it.
+    deadline    2 s for a response. Several silent nodes in a row get that time in total, not each.
     delays      how late responses are in general. All time-outs grow with that, because slow is not dead.
 
 For each chunk, a `SourceSelector` asks holders, then each home. Once it has all their leases, it asks upstream. The
@@ -34,7 +34,8 @@ replies move it:
     none       refused, silent, or wrong bytes       counts the node as failed, and avoids it for 2 to 60 s
 
 A *round* ends when no node is left to ask. If one was BUSY or the chunk is COMING, another round follows after a pause.
-A prefetch for which nobody waits is postponed instead, and another chunk is tried. Otherwise the node asks upstream.
+A prefetch for which nobody waits is postponed instead, and another chunk is tried. If no node was BUSY and the chunk is
+not COMING, the node asks upstream.
 
 If a node dies
 --------------
@@ -44,14 +45,14 @@ A *holder*: the asker drops the incomplete chunk, and asks the next source.
 A *lease holder*: the home does not watch it, but the nodes that wait for it do. They notice a refused connection at
 once, silence after 2 s, and a fetch without progress after 3 s. Each then asks the home again, and names the failed
 node. The first gets the lease, and the home refers the others to it. The home takes the asker's word for it. Upstream
-sends each chunk again that only the dead node had. Clients see a pause. A home that needs the chunk itself has nobody
-to tell it, so it also ignores the lease of a node that gossip reports as dead.
+sends each chunk again that only the dead node had. Clients see a pause. A home that needs the chunk itself may get no
+such report, so it also ignores the lease of a node that gossip reports as dead.
 
 A *home*: its leases are lost. Askers turn to the node with the next highest hash, which grants them anew. If three
 homes fail, or no node makes progress for 15 s, a node asks upstream without a lease.
 
-So a failure or a disagreement costs time and extra copies of some chunks. If the pause before a blob's first byte
-exceeds `--mirror-timeout`, containerd gets an error, and takes that blob from the registry.
+So a failure or a disagreement costs time and extra copies of some chunks. If no source makes progress for
+`--mirror-timeout` before a blob's first byte, containerd gets an error, and takes that blob from the registry.
 
 The modules
 -----------
