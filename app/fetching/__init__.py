@@ -57,8 +57,8 @@ If a client leaves
 Its cursor is closed, which removes its pins. Other clients notice nothing. If it was the last one, the runs in flight
 continue, because it may come back and peers may wait for their chunks. A run is *idle*, and is ended, after 15 s in
 which no client reads the blob and no peer asks for one of the run's chunks. A run that is PAUSED because the cache has
-no room may be ended before that. A peer's request never starts a run: if none brings the chunk, the peer hears that this
-node lacks it, and the lease passes on.
+no room may be ended before that. A peer's request never starts a run: if none brings the chunk, the peer hears that
+this node lacks it, and the lease passes on.
 
 With `--prefetch`, new runs are still started for a minute after the last read, and each can become idle too. Without
 it, none are started. Complete chunks stay in the cache, and incomplete ones are dropped.
