@@ -43,7 +43,7 @@ class Records:
         self,
         cache: ChunkCache,
         images: Callable[[], Mapping[Name, Sequence[HeldImage]]],
-        listed: Callable[[], Iterable[Name]] = tuple,
+        listed: Callable[[], Iterable[Name]] = lambda: (),
         *,
         limit: int = RECORDS_MAX,
     ) -> None:

@@ -149,9 +149,7 @@ def read_config(path: Path, running: Release | None = None) -> ContainerdConfig:
     is_modern = running.major >= 2 if running else version >= 3
     name, images = _pull_settings_2(documents, running) if is_modern else _pull_settings_1(path, documents)
     registry = _table(images, "registry")
-    text = registry.get("config_path", "")
-    # containerd runs in / as a service.
-    folders = tuple(Path("/", part) for part in text.split(":") if part) if isinstance(text, str) else ()
+    folders = _folders_in(registry.get("config_path"))
     mirrors = tuple(_table(registry, "mirrors"))
     if has_defaults and not folders and not mirrors:
         folders = DEFAULT_MIRROR_FOLDERS
@@ -165,11 +163,19 @@ def read_config(path: Path, running: Release | None = None) -> ContainerdConfig:
         passwords=tuple(host for host in configs if any(_table(_table(configs, host), "auth").values())),
         ignored=() if registry else tuple(_sections(documents, other_than=name)),
         drop_ins=_drop_ins(path, documents) if is_modern else None,
-        is_joined=len(folders) > 1
-        and running is not None
-        and running >= _HAS_TRANSFERS
-        and not _pulls_without_transfer_service(images),
+        is_joined=len(folders) > 1 and _uses_transfer_service(images, running),
     )
+
+
+def _folders_in(config_path: object) -> tuple[Path, ...]:
+    """Relative ones start at /, where containerd runs as a service."""
+    if not isinstance(config_path, str):
+        return ()
+    return tuple(Path("/", part) for part in config_path.split(":") if part)
+
+
+def _uses_transfer_service(images: dict[str, Any], running: Release | None) -> bool:
+    return running is not None and running >= _HAS_TRANSFERS and not _pulls_without_transfer_service(images)
 
 
 def find_content_dir(path: Path, socket: Path, running: Release | None) -> Path | None:

@@ -328,16 +328,7 @@ def _install_file(folder: Path, mirror: Mirror, hidden: HostSettings | None) -> 
     if file.is_symlink() and not file.exists():
         raise HostsTomlRefused(f"it is a symbolic link to {file.readlink()}, which does not exist")
     current = _read(file) if file.exists() else None
-    base = hosts_toml.remove(current or "")
-    record = _record_of(folder)
-    if record is Before.FILE and current is None:
-        (folder / record).unlink()  # Another program has deleted the file, so there is nothing to restore.
-        record = None
-    if record is not None and current is not None:
-        if _is_edited(file, folder / record):
-            record = _replace_record(folder, record, base)
-        else:
-            base = hosts_toml.remove(_read(folder / record))
+    record, base = _update_record(folder, current)
     # The file was not edited, but the settings that it hides may have been.
     is_outdated = hidden is not None and record is Before.NO_FOLDER and base != hidden.text
     if hidden is not None and is_outdated:
@@ -355,6 +346,20 @@ def _install_file(folder: Path, mirror: Mirror, hidden: HostSettings | None) -> 
         _record_original(folder, current)
     _write(file, new_text, like=file if current is not None else None)
     return Outcome.INSTALLED
+
+
+def _update_record(folder: Path, current: str | None) -> tuple[Before | None, str]:
+    """Follow other programs' changes to the file. Returns its record, and its text without peerd's block."""
+    base = hosts_toml.remove(current or "")
+    record = _record_of(folder)
+    if record is Before.FILE and current is None:
+        (folder / record).unlink()  # Another program has deleted the file, so there is nothing to restore.
+        return None, base
+    if record is None or current is None:
+        return record, base
+    if _is_edited(folder / FILE, folder / record):
+        return _replace_record(folder, record, base), base
+    return record, hosts_toml.remove(_read(folder / record))
 
 
 def _record_of(folder: Path) -> Before | None:

@@ -127,9 +127,7 @@ def registry_tls(roots: Iterable[Path], registry: str, host: str, port: int) -> 
         place = Path(error.filename).parent if error.filename else f"the folder for {registry}"
         return RegistryTls(problems=(f"containerd's TLS settings in {place} cannot be read: {error.strerror}",))
     is_local = JoinTarget(host, port).at(port).is_loopback and _is_at(registry, host, port)
-    is_named = any(_is_at(url, host, port) for url, _ in servers)
-    is_mirror = is_named and not _is_at(RegistryName(registry).server or registry, host, port)
-    used = [settings for url, settings in servers if (_is_at(url, host, port) if url else not is_mirror)]
+    used = _settings_at(servers, registry, host, port)
     # containerd trusts a registry on this machine, with any certificate or without TLS, unless `server` names it.
     is_trusted = is_local and not servers[-1][0]
     return RegistryTls(
@@ -139,6 +137,13 @@ def registry_tls(roots: Iterable[Path], registry: str, host: str, port: int) -> 
         may_be_plain=is_trusted and port != 443,
         problems=tuple(problem for one in used for problem in one.problems),
     )
+
+
+def _settings_at(servers: list[_Server], registry: str, host: str, port: int) -> list[RegistryTls]:
+    """Those of the servers at this address, and of the registry itself unless the address is a mirror's."""
+    is_named = any(_is_at(url, host, port) for url, _ in servers)
+    is_mirror = is_named and not _is_at(RegistryName(registry).server or registry, host, port)
+    return [settings for url, settings in servers if (_is_at(url, host, port) if url else not is_mirror)]
 
 
 def _servers_in(folder: Path) -> list[_Server]:
