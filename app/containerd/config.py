@@ -114,7 +114,7 @@ class ConfigUnreadable(PeerdError):
 
 @dataclass(frozen=True, slots=True)
 class ContainerdConfig:
-    """The settings that matter for mirrors.
+    """The settings that matter for mirrors and for unpacking.
 
     Attributes:
         version: of the file's format.
@@ -126,6 +126,7 @@ class ContainerdConfig:
         ignored: headers of sections that configure registries, but that this containerd ignores.
         drop_ins: the folder from which the file imports all `*.toml`, if they are merged key by key.
         is_joined: whether containerd treats several folders in `config_path` as a single one (`joined_path`).
+        flushes_layers: whether a pull writes each unpacked layer to disk before it goes on.
     """
 
     version: int = 1
@@ -136,6 +137,7 @@ class ContainerdConfig:
     ignored: tuple[str, ...] = ()
     drop_ins: Path | None = None
     is_joined: bool = False
+    flushes_layers: bool = False
 
 
 def read_config(path: Path, running: Release | None = None) -> ContainerdConfig:
@@ -162,6 +164,7 @@ def read_config(path: Path, running: Release | None = None) -> ContainerdConfig:
         tls=() if is_modern and folders else tls,
         passwords=tuple(host for host in configs if any(_table(_table(configs, host), "auth").values())),
         ignored=() if registry else tuple(_sections(documents, other_than=name)),
+        flushes_layers=bool(images.get("image_pull_with_sync_fs")),
         drop_ins=_drop_ins(path, documents) if is_modern else None,
         is_joined=len(folders) > 1 and _uses_transfer_service(images, running),
     )

@@ -19,6 +19,7 @@ from typing import Any
 from app.cache.chunk_cache import ChunkCache
 from app.cache.layout import Layout
 from app.cache.room import MARGIN, WATCH_SECONDS_MAX, Disk, Room
+from app.containerd.config import ConfigUnreadable, is_missing, read_config, release_at
 from app.containerd.store.api import ContainerdUnavailable
 from app.containerd.store.snapshots import SNAPSHOTTER, Layer, Snapshots
 from app.content.image_walk import ImageWalk
@@ -208,6 +209,8 @@ class Unpacker:
     async def _extract(self, containerd: Snapshots, copy: ImageCopy, goal: Goal, plan: _Plan) -> None:
         """As a pull does, store each layer while it arrives, and unpack it while the next ones are stored."""
         layers = await self._missing(containerd, plan)
+        # Kept images are in no hurry. A prepared one would fall behind the first pull by each additional flush.
+        flushes = goal.reason == "kept" or await asyncio.to_thread(_pulls_flush, self._settings)
         stored = asyncio.Semaphore(0)
         work = await containerd.lease(self._settings.node_name, WORK_SECONDS)
 
@@ -219,7 +222,7 @@ class Unpacker:
         async def unpack() -> None:
             for layer in layers:
                 await stored.acquire()
-                await containerd.unpack(layer, work, flushes=goal.reason == "kept" or layer is plan.layers[-1])
+                await containerd.unpack(layer, work, flushes=flushes)
 
         try:
             await _together(store(), unpack())
@@ -377,6 +380,16 @@ async def _together(*work: Coroutine[Any, Any, None]) -> None:
         await asyncio.gather(*tasks, return_exceptions=True)
     for task in done:
         task.result()
+
+
+def _pulls_flush(settings: Settings) -> bool:
+    """Whether containerd's own pulls flush each layer, or may do so. By default they do not. Blocks."""
+    if is_missing(settings.containerd_config):
+        return False
+    try:
+        return read_config(settings.containerd_config, release_at(settings.containerd_socket)).flushes_layers
+    except ConfigUnreadable:
+        return True
 
 
 def _measure(folder: Path, cache_folder: Path) -> tuple[Disk, bool]:

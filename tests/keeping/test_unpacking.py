@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, cast
+from unittest.mock import patch
 
 import pytest
 
@@ -107,6 +108,7 @@ def containerd(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Cont
 @asynccontextmanager
 async def running(containerd: Containerd, folder: Path, reserve: int = RESERVE) -> AsyncIterator[Node]:
     options = {"node_name": "a", "containerd_socket": str(containerd.socket), "cache_min_free": str(reserve)}
+    options["containerd_config"] = str(folder / "config.toml")
     images, facts = Images(), Facts("a", None, NO_LISTENER)
     async with (
         Threads() as threads,
@@ -236,6 +238,28 @@ async def test_image_that_did_not_fit_waits_for_more_space(containerd: Container
             while not node.unpacker.holds(*large):  # containerd may still be deleting.
                 with suppress(Unobtainable):
                     await node.unpacker.unpack(*large)
+
+
+@pytest.mark.parametrize(
+    ("reason", "config", "expected"),
+    [
+        ("prepared", None, False),
+        ("prepared", "version = 2", False),
+        ("prepared", 'version = 2\n[plugins."io.containerd.grpc.v1.cri"]\nimage_pull_with_sync_fs = true', True),
+        ("prepared", "not TOML", True),
+        ("kept", None, True),
+    ],
+)
+async def test_prepared_layers_are_flushed_only_if_pulled_ones_are(
+    containerd: Containerd, tmp_path: Path, reason: GoalReason, config: str | None, expected: bool
+) -> None:
+    if config is not None:
+        (tmp_path / "config.toml").write_text(config)
+    containerd.start()
+    with patch.object(Snapshots, "unpack", autospec=True, side_effect=Snapshots.unpack) as unpack:
+        async with running(containerd, tmp_path) as node:
+            await node.unpacker.unpack(*node.images.add(build_image(), reason))
+    assert [call.kwargs["flushes"] for call in unpack.call_args_list] == [expected, expected]
 
 
 async def test_only_bytes_that_the_pull_has_received_are_requested(
