@@ -19,7 +19,9 @@ from tests.support.tables import Figures
 
 MIB = 1 << 20
 LAYER_BYTES = 20 * MIB
-MIDDLE_BYTES = 8 * MIB
+BEGUN_BYTES = MIB
+"""Less than a run. A node fetches a layer's runs in parallel, so the client may get all but the first in one burst."""
+
 LINK_MBIT_PER_S = 300
 """Maximum rate at which a host sends."""
 
@@ -121,14 +123,14 @@ def test_peerd_is_stopped(b: Machine, note: Note) -> None:
 @pytest.mark.parametrize("number", [signal.SIGKILL, signal.SIGTERM], ids=lambda number: number.name)
 def test_peerd_ends_during_layer(b: Machine, note: Note, slow_links: None, number: signal.Signals) -> None:
     with b.pulling(NAME) as pull:
-        pull.wait_until_transferred(MIDDLE_BYTES, b.transferred)
+        pull.wait_until_transferred(BEGUN_BYTES, b.transferred)
         b.node.program.end(number)
     note(b, pull.seconds)
 
 
 def test_only_peer_is_killed_during_layer(a: Machine, b: Machine, note: Note, slow_links: None) -> None:
     with b.pulling(NAME) as pull:
-        pull.wait_until_transferred(MIDDLE_BYTES, b.transferred)
+        pull.wait_until_transferred(BEGUN_BYTES, b.transferred)
         a.node.program.end(signal.SIGKILL)
     note(b, pull.seconds)
 
@@ -142,7 +144,7 @@ def test_only_peer_does_not_respond(a: Machine, b: Machine, note: Note) -> None:
 @pytest.mark.parametrize("fault", ["frozen", "unplugged"])
 def test_only_peer_stalls_during_layer(a: Machine, b: Machine, note: Note, slow_links: None, fault: str) -> None:
     with b.pulling(NAME) as pull:
-        pull.wait_until_transferred(MIDDLE_BYTES, b.transferred)
+        pull.wait_until_transferred(BEGUN_BYTES, b.transferred)
         with frozen(a) if fault == "frozen" else a.host.unplugged():
             pull.wait()
     note(b, pull.seconds)
