@@ -163,9 +163,11 @@ class Fetcher:
         if isinstance(image := goal.reference, ImageReference):
             parts = list(map(Digest.parse, held.parts))
             is_alone = progress.upstream != "available"
-            if is_alone and not self._access.is_readable(image.location, parts):
+            # Upstream may have named a new copy, and then failed for a part, which came on other nodes' word.
+            inherits = is_alone or progress.state == "fetching"
+            if inherits and not self._access.is_readable(image.location, parts):
                 await self._access.inherit_grants(image.location, parts)
-            await self._access.renew_grants(image.location, parts, inherits=is_alone)
+            await self._access.renew_grants(image.location, parts, inherits=inherits)
             if is_alone and not self._access.is_readable(image.location, parts):
                 raise ContentError("it is kept, but closed: no node has seen upstream give all of it to any client")
             if is_alone and self.is_refused(goal) and await self._access.has_own_credential(image.location):

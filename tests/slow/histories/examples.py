@@ -108,6 +108,16 @@ EXAMPLES = {
         _step("lose", OTHER, "blobs"),
         _step("read", "c", "alice", OTHER, then=2),
     ),
+    "new-holder-gets-a-lost-part-from-a-peer": _history(
+        _step("delete", OPEN, then=2),
+        _step("list", ALL, OTHER, EACH_POOL, 2, then=6),
+        _step("kill", HOLDER, then=5),
+        _step("lose", OTHER, "blobs", then=4),
+        _step("cut_off", HOLDER, then=0.05),
+        pools="yyy",
+        seed=194132507,
+        has_two_platforms=True,
+    ),
     "model-gives-way-on-a-full-disk": _history(
         _listed(MODEL, "y"), _step("fill", "c", "full", then=2), _step("delete", MODEL, then=5)
     ),
