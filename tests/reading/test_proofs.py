@@ -274,3 +274,18 @@ async def test_purged_entry_leaves_no_running_verification(tmp_path: Path) -> No
         del content, entry
         gc.collect()
         assert not len(core.proofs._running)
+
+
+async def test_eight_files_are_hashed_at_the_same_time(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    data = pattern(CHUNK)
+    together = threading.Barrier(8, timeout=20)
+    updated = proof.updated
+
+    def updated_together(*arguments: Any) -> Any:
+        together.wait()
+        return updated(*arguments)
+
+    monkeypatch.setattr(proof, "updated", updated_together)
+    async with running_core(tmp_path, [FakeSource(data)]) as core:
+        files = [core.content(data, digest=Digest.of(data), host=f"host-{number}") for number in range(8)]
+        assert await asyncio.gather(*(core.read(*one) for one in files)) == [data] * 8
