@@ -165,8 +165,8 @@ class NextVersions:
         notified: set[str] = set()
         for seconds in SEND_AFTER_SECONDS:
             await asyncio.sleep(seconds)
-            if is_tentative and replace(image, tag=None) not in self._pulling:
-                return
+            if replace(image, tag=None) not in (self._pulling if is_tentative else self._pulled):
+                return  # The notice would no longer be true.
             users = self._facts.nodes(_uses(image))
             if is_tentative:
                 users &= self._facts.nodes(_FOLLOWS)

@@ -213,3 +213,19 @@ async def test_an_image_that_the_kubelet_has_removed_is_not_prepared_again() -> 
     del node.images[version(2)]
     node.versions.changed(Change())
     assert node.wanted == []
+
+
+@in_virtual_time
+async def test_an_image_that_is_removed_at_once_is_announced_only_with_its_next_pull() -> None:
+    first, second = cluster = cluster_of(2)
+    for node in cluster:
+        node.pull(version(2))
+        await asyncio.sleep(1)
+    for node in cluster:
+        del node.images[version(2)]
+        node.versions.changed(Change())
+    await run_for(cluster, 10)
+    assert [node.wanted for node in cluster] == [[], []]
+    first.pull(version(2))
+    await run_for(cluster, 1)
+    assert second.wanted == [version(2)]
