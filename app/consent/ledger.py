@@ -222,7 +222,7 @@ class Ledger:
 
     def record_opened(self, key: ContentKey, scope: Name) -> None:
         """Record that all clients get content within a scope during an outage."""
-        self._records.put(key, self.record(key).granted(opened_in(scope), None))
+        self._grant(key, scope, [opened_in(scope)], None)
 
     # Copies from other nodes
 
@@ -245,14 +245,15 @@ class Ledger:
     async def copy_grants(self, key: ContentKey, scope: Name, host: str) -> None:
         """Record who may read content by what other nodes know, because this node's copy may outlast them."""
         report = await self.report(key, scope, host)
-        self.add_grants(key, report.content.grants | ({opened_in(scope): None} if report.is_open_in(scope) else {}))
+        opened = {opened_in(scope): None} if report.is_open_in(scope) else {}
+        self.add_grants(key, scope, report.content.grants | opened)
 
-    def add_grants(self, key: ContentKey, grants: Mapping[str, int | None]) -> None:
+    def add_grants(self, key: ContentKey, scope: Name, grants: Mapping[str, int | None]) -> None:
         """Record grants that another node has recorded."""
         record = self.record(key) | Record(is_private=PUBLIC not in grants)
         for grantee, size in grants.items():
             if grantee not in record.grants:
-                record = record.granted(grantee, size)
+                record = record.granted(grantee, size, keep=self._passwords.get(scope, []))
         self._records.put(key, record)
 
     def claim_own_download(self, keys: Collection[ContentKey], scope: Name) -> None:

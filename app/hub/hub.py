@@ -178,7 +178,7 @@ class Hub:
         if (version := await self._last_private(tree, commit)) is None:
             raise ContentUnknown(f"no node knows {tree.repository} at {commit}")
         if version.key is not None:
-            self._gate.ledger.add_grants(version.key, dict.fromkeys(grantees))
+            self._gate.ledger.add_grants(version.key, self._scope(tree), dict.fromkeys(grantees))
         return await _files_of(await self._opened(version), tree, is_wanted)
 
     # Consent to a repository

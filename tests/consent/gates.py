@@ -130,6 +130,9 @@ class GatedNode:
         assert isinstance(location.reference, Digest)
         await self._gate.learn(subject(location.reference), self._authority(location.reference))
 
+    async def copy_grants(self, digest: Digest) -> None:
+        await self._gate.ledger.copy_grants(ContentKey.of_digest(digest), SCOPE, HOST)
+
     def _authority(self, digest: Digest) -> _Blob:
         return _Blob(self._cluster.registry, Version(ContentKey.of_digest(digest), None), self.credential)
 

@@ -213,6 +213,9 @@ async def test_tokens_do_not_push_out_the_password_of_the_nodes(gates: Gates) ->
         gates.now += TTL_SECONDS
         for token in tokens:
             assert await holder.admits(LAYER, token)
+        gates.registry.sizes[BOB] = SIZE
+        assert await other.admits(LAYER, BOB)
+        await holder.copy_grants(LAYER)
         gates.begin_outage()
         assert await other.admits(LAYER)
 
