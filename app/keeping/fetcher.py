@@ -148,7 +148,8 @@ class Fetcher:
             return False  # A download finds out whether it is public again, or uses this node's token.
         if answer.failure is None:
             # A copy made without upstream lacks its consent. And only new consent ends a refusal.
-            needs_check = not (progress.is_checked and was_available) or self.is_refused(progress.goal)
+            was_usable = progress.is_checked and was_available and not progress.failures
+            needs_check = not was_usable or self.is_refused(progress.goal)
         else:
             needs_check = answer.is_lost and not progress.is_checked  # A refused node cannot check more.
         return not needs_check or await self._is_complete(progress.goal, whole, answer.via)
@@ -168,7 +169,7 @@ class Fetcher:
             if inherits and not self._access.is_readable(image.location, parts):
                 await self._access.inherit_grants(image.location, parts)
             await self._access.renew_grants(image.location, parts, inherits=inherits)
-            if is_alone and not self._access.is_readable(image.location, parts):
+            if inherits and not self._access.is_readable(image.location, parts):
                 raise ContentError("it is kept, but closed: no node has seen upstream give all of it to any client")
             if is_alone and self.is_refused(goal) and await self._access.has_own_credential(image.location):
                 raise ContentError("it is kept, but closed: upstream has refused this node's credential")

@@ -118,6 +118,16 @@ EXAMPLES = {
         seed=194132507,
         has_two_platforms=True,
     ),
+    "peer-is-cut-off-between-a-lost-part-and-its-grants": _history(
+        _step("delete", OPEN, then=2),
+        _step("list", ALL, OTHER, EACH_POOL, 2, then=6),
+        _step("kill", HOLDER, then=5),
+        _step("lose", OTHER, "blobs", then=3.328),
+        _step("cut_off", "c", then=4),
+        pools="yyy",
+        seed=194132507,
+        has_two_platforms=True,
+    ),
     "model-gives-way-on-a-full-disk": _history(
         _listed(MODEL, "y"), _step("fill", "c", "full", then=2), _step("delete", MODEL, then=5)
     ),

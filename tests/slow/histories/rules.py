@@ -17,9 +17,11 @@ from dataclasses import dataclass
 from itertools import takewhile
 from typing import Any
 
+from app.content.digest import Digest
+from app.content.location import ManifestInRegistry
 from tests.slow.histories.machine import EACH_POOL, INTERVAL_SECONDS, TTL_SECONDS, Machine
 from tests.slow.histories.upstream import LOGINS_FAIL, ROBOT, Answered, Reply
-from tests.slow.histories.versions import ARCHITECTURES, MODEL, PRIVATE, Version, is_image, repository_of
+from tests.slow.histories.versions import ARCHITECTURES, HOST, MODEL, PRIVATE, Version, is_image, repository_of
 
 LIST_SECONDS = 3.5
 """Until a node has read its list twice, and has acted on it."""
@@ -338,6 +340,8 @@ class Keeping:
             for image in self._ready(machine) if self._ever_listed else ():
                 if not machine.has(image) and self._rotten.get((machine.name, image.tag)) is not machine.process:
                     raise Violation(4, f"{machine.name} calls {image} ready, but lacks its bytes")
+                if (machine, image) not in self._has_nodes_grant and self._is_closed_to_all(machine, image):
+                    raise Violation(4, f"{machine.name} has begun to call {image} ready, but nobody may read it there")
                 if self._was_given(image, machine, ROBOT) and self._upstream.has(image):
                     self._has_nodes_grant[machine, image] = True
                 elif (machine, image) not in self._has_nodes_grant:
@@ -345,6 +349,13 @@ class Keeping:
         is_up = self._upstream.outage in (None, LOGINS_FAIL)
         self._was_upstream = set(filter(self._upstream.current, self._upstream.tags)) if is_up else set()
         self._was_upstream.update(filter(self._may_be_giving_way, {tag for _, tag in listed}))
+
+    def _is_closed_to_all(self, machine: Machine, image: Version) -> bool:
+        """Whether a node lacks a grant for a part. That is wrong even where no pod has a right to the image."""
+        if not is_image(image.tag) or not self._world.consent.has_records(machine.name):
+            return False
+        manifest = ManifestInRegistry(HOST, image.repository, Digest.parse(image.id))
+        return not machine.process.node.access.is_readable(manifest, map(Digest.parse, machine.parts_of(image)))
 
     def _with_nodes_grant(self, machine: Machine, image: Version) -> list[Machine]:
         """The nodes that have it for the parts that a machine needs."""
