@@ -17,6 +17,7 @@ from contextlib import contextmanager, nullcontext
 from functools import partial
 from pathlib import Path
 
+from tests.slow.histories.copies import waiting_for_copies
 from tests.slow.histories.faults import FAULTS, put_back
 from tests.slow.histories.loop import replace_clocks
 
@@ -113,6 +114,7 @@ def main() -> int:
     with (
         replaced_surroundings(),
         tempfile.TemporaryDirectory(dir="/dev/shm" if os.access("/dev/shm", os.W_OK) else None) as folder,
+        waiting_for_copies(),
         multiprocessing.get_context("fork").Pool(arguments.jobs) as pool,
     ):
         needs = FAULTS[arguments.fault].needs if arguments.fault else set()

@@ -10,8 +10,8 @@ import pickle
 import random
 import shutil
 import traceback
-from collections.abc import Awaitable, Callable
-from contextlib import suppress
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any, NoReturn
 
@@ -46,6 +46,18 @@ async def in_copy(folder: Path, check: Callable[[], Awaitable[Any]]) -> Any:
     if isinstance(result := pickle.loads(report), Exception):
         raise result
     return result
+
+
+@contextmanager
+def waiting_for_copies() -> Iterator[None]:
+    """Wait at the end for all processes that were forked meanwhile. A copy still writes after its original was ended."""
+    reading, writing = os.pipe()
+    try:
+        yield
+    finally:
+        os.close(writing)
+        with open(reading, "rb") as pipe:
+            pipe.read()  # Each of them has inherited the other end.
 
 
 def _report(descriptor: int, result: object) -> NoReturn:
