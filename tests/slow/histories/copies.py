@@ -50,7 +50,7 @@ async def in_copy(folder: Path, check: Callable[[], Awaitable[Any]]) -> Any:
 
 @contextmanager
 def waiting_for_copies() -> Iterator[None]:
-    """Wait at the end for all processes that were forked meanwhile. A copy still writes after its original was ended."""
+    """Wait at the end for all processes that were forked meanwhile, because a copy can outlive its original."""
     reading, writing = os.pipe()
     try:
         yield
