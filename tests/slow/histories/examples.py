@@ -128,6 +128,14 @@ EXAMPLES = {
         seed=194132507,
         has_two_platforms=True,
     ),
+    "full-disk-ends-a-run-from-a-peer": _history(
+        _step("read", "c", "alice", MODEL, then=0.5),
+        _step("list", ALL, MODEL, "x", 2, then=6),
+        _step("fill", HOLDER, "full", then=3),
+        pools="xyx",
+        with_credential="a",
+        seed=510197244,
+    ),
     "model-gives-way-on-a-full-disk": _history(
         _listed(MODEL, "y"), _step("fill", "c", "full", then=2), _step("delete", MODEL, then=5)
     ),

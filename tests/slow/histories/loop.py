@@ -5,6 +5,7 @@ import itertools
 import time
 from collections.abc import Awaitable, Callable
 from contextvars import ContextVar
+from functools import partial
 from typing import Any
 
 from tests.support.virtual_time import VirtualLoop
@@ -108,11 +109,14 @@ class Loop(VirtualLoop):
                 return
             _RESULTS.set(results.copy())
             try:
-                outcome.set_result(func(*args))
+                finish = partial(outcome.set_result, func(*args))
             except _Blocked as blocked:
                 self.create_task(blocked.wait()).add_done_callback(call)
+                return
             except Exception as error:
-                outcome.set_exception(error)
+                finish = partial(outcome.set_exception, error)
+            if not outcome.cancelled():  # As in asyncio. The function itself may have ended the task that waits for it.
+                finish()
 
         self.call_soon(call)
         return outcome
