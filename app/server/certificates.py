@@ -97,8 +97,7 @@ def _expiry_of(certificate: Path, context: ssl.SSLContext) -> float:
 
     Raises ssl.SSLError if it is not valid for servers.
 
-    The standard library can only read certificates that it received in a handshake, so this does one in memory.
-    `cryptography` could read the file, but takes a tenth of a node's memory.
+    A handshake in memory shows both, as another node would see them.
     """
     reader = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     reader.check_hostname = False
