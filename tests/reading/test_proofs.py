@@ -272,8 +272,10 @@ async def test_purged_entry_leaves_no_running_verification(tmp_path: Path) -> No
         assert len(core.proofs._running) == 1
         core.cache.forget(entry)
         del content, entry
-        gc.collect()
-        assert not len(core.proofs._running)
+        async with asyncio.timeout(20):
+            while core.proofs._running:  # A thread releases its last references shortly after its result.
+                gc.collect()
+                await asyncio.sleep(0.01)
 
 
 async def test_eight_files_are_hashed_at_the_same_time(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
