@@ -3,6 +3,7 @@
 import errno
 import gc
 import os
+import signal
 import tempfile
 from collections import Counter
 from collections.abc import Callable, Generator, Iterator
@@ -135,6 +136,8 @@ def pytest_configure(config: pytest.Config) -> None:
     config.addinivalue_line("markers", "system: needs root, a node or another program, so `make check` omits it")
     config.addinivalue_line("markers", "slow: takes many seconds, so `make check` omits it")
     config.addinivalue_line("markers", "internet: downloads a model, an image or packages from outside this machine")
+    # A script that starts tests in the background makes them and all their children ignore SIGINT.
+    signal.signal(signal.SIGINT, signal.default_int_handler)
 
 
 def pytest_report_header() -> str:

@@ -128,9 +128,7 @@ def test_too_small_image_is_refused() -> None:
 
 
 def start(*words: str, log: Path) -> subprocess.Popen[bytes]:
-    # A script that starts tests in the background makes them and all their children ignore SIGINT.
-    with_default_sigint = ["env", "--default-signal=INT"]
-    command = [*with_default_sigint, sys.executable, "-m", "app.cli", "demo", "--image-size", "2MiB", *words]
+    command = [sys.executable, "-m", "app.cli", "demo", "--image-size", "2MiB", *words]
     with log.open("wb") as output:
         return subprocess.Popen(
             command, stdout=output, stderr=subprocess.STDOUT, env=os.environ | {"TMPDIR": str(log.parent)}
