@@ -312,6 +312,25 @@ async def test_corrupt_layer_stays_withdrawn(environment: Environment, image: Oc
         await environment.until_shared(rest | other.digests)
 
 
+@with_each_release
+@pytest.mark.parametrize("damage", [Path.unlink, flip], ids=["missing", "corrupt"])
+async def test_withdrawn_blob_is_shared_when_stored_again(
+    environment: Environment, image: OciImage, damage: Callable[[Path], None]
+) -> None:
+    containerd = environment.containerd
+    layer = image.layers[0]
+    async with environment.sharing(image, content_dir=containerd.content_dir, timing=EVENTS_ONLY) as store:
+        damage(containerd.blob_file(layer))
+        with pytest.raises(SourceUnavailable):
+            await store.checksums(layer, 4096)
+        assert layer not in environment.advertised.blobs
+        # These calls block the event loop, so that no listing sees containerd without the blob.
+        containerd.ctr("images", "rm", "--sync", NAME)
+        environment.add(image, NAME)
+        await environment.until_shared(image.digests)
+        assert await fetched(store, layer, ByteRange(0, len(image.blobs[layer]))) == image.blobs[layer]
+
+
 async def test_corrupt_manifest_is_not_shared(environment: Environment) -> None:
     image, other = build_image(), build_image(seed=9)
     environment.add(image, NAME)

@@ -27,6 +27,7 @@ from app.containerd.config import Release, find_content_dir
 from app.containerd.store.api import BlobAbsent, ContainerdApi, ContainerdUnavailable
 from app.containerd.store.inventory import (
     Change,
+    HeldBlob,
     HeldImage,
     Inventory,
     SharedBlob,
@@ -108,9 +109,11 @@ class ContainerdStore:
         self._shared = Inventory()
         self._names: dict[Name, Resolution] = {}
         self._children: dict[Digest, tuple[BlobDescriptor, ...]] = {}
-        # Listed by containerd, but unreadable. Ignored until the next regular listing, as they may be pulled again.
+        # When containerd stored each blob of the last listing. That tells one copy of a blob from the next.
+        self._stored_at: dict[Digest, float] = {}
+        # Listed by containerd, but unreadable. Ignored until it has a new copy, or until the next regular listing.
         self._unreadable: set[Digest] = set()
-        # Corrupt. Ignored until containerd no longer lists them.
+        # Corrupt. Ignored until containerd has a new copy.
         self._corrupt: set[Digest] = set()
         self._hashed_bytes: dict[Digest, int] = {}
 
@@ -243,7 +246,7 @@ class ContainerdStore:
         return self._hashed_bytes.get(digest, 0)
 
     def reject(self, digest: Digest) -> SourceUnavailable:
-        """Withdraw a corrupt blob for as long as containerd lists it. Returns the error for its readers."""
+        """Withdraw a corrupt blob until containerd has a new copy. Returns the error for its readers."""
         if digest not in self._corrupt:
             _log.error(
                 "containerd's blob %s is corrupted and is not shared; remove its image and pull it again", digest
@@ -391,7 +394,7 @@ class ContainerdStore:
         """List what is shared now, and report what changed."""
         images = await api.images()
         listed = await api.blobs()
-        self._corrupt &= listed.keys()
+        self._forget_faults_of_former_copies(listed)
         self._children = {digest: known for digest, known in self._children.items() if digest in listed}
         while True:
             excluded = self._corrupt | self._unreadable
@@ -406,6 +409,13 @@ class ContainerdStore:
                 follower(pull)
         self.unmirrored = await find_unmirrored(images, held, self.rule, self._children_of)
         self._on_listed(self.unmirrored)
+
+    def _forget_faults_of_former_copies(self, listed: Mapping[Digest, HeldBlob]) -> None:
+        """A fault belongs to one copy of a blob. An image can be removed and pulled again between two listings."""
+        unchanged = {digest for digest, blob in listed.items() if blob.created_at == self._stored_at.get(digest)}
+        self._corrupt &= unchanged
+        self._unreadable &= unchanged
+        self._stored_at = {digest: blob.created_at for digest, blob in listed.items()}
 
     async def _children_of(self, descriptor: BlobDescriptor) -> tuple[BlobDescriptor, ...]:
         references = self._children.get(descriptor.digest)
