@@ -60,7 +60,7 @@ which no client reads the blob and no peer asks for one of the run's chunks. A r
 no room may be ended before that. A peer's request never starts a run: if none brings the chunk, the peer hears that
 this node lacks it, and the lease passes on.
 
-With `--prefetch`, new runs are still started for a minute after the last read, and each can become idle too. Without
+With `--prefetch`, new runs are still started for a minute after the last read, and each has its own 15 s. Without
 it, none are started. Complete chunks stay in the cache, and incomplete ones are dropped.
 
 The modules

@@ -15,7 +15,7 @@ No node is in charge, and nodes need not agree. Each has its own view:
                 (availability) zone, and one in each *cell*, a part of a large zone. It does not download for others.
     lease       a home's permission to take the next step: to ask the next home, or after the last one, upstream. The
                 first node that asks gets it. It is only in the home's memory. It never expires: after the download,
-                it tells the home who has the chunk. It passes on only if that node fails or lacks the chunk.
+                the home still refers askers to that node. It passes on only if that node fails or lacks the chunk.
     ranking     the order of peers: by zone, then by recent speed per request. Those that failed lately are left out.
     deadline    2 s for a response. Several silent nodes in a row get that time in total, not each.
     delays      how late responses are in general. All time-outs grow with that, because slow is not dead.
@@ -28,7 +28,7 @@ replies move it:
     the chunk                                        checks its checksum, and is a holder itself
     BUSY       I have it, but upload to too many     asks the *alternates* named in it, which have just received it
     COMING     I am fetching it, and have N bytes    asks again, as long as that number grows
-    LACKS      I do not have it                      asks the next holder; a lease holder that says so has failed
+    LACKS      I do not have it                      asks the next holder; a lease holder that says so loses the lease
     LEASE      from a home: it is your turn          asks the next home, or upstream
     TAKEN      from a home: this node has the lease  asks that node
     none       refused, silent, or wrong bytes       counts the node as failed, and avoids it for 2 to 60 s

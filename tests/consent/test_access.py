@@ -178,6 +178,19 @@ def test_blob_in_private_and_public_repository(nodes: list[Node], private: Priva
     assert nodes[2].ask(f"/v2/no/app/blobs/{digest}?ns=public.test").status == 404
 
 
+def test_private_blob_is_not_served_by_a_public_name(
+    nodes: list[Node], private: PrivateRegistry, registry: Registry
+) -> None:
+    data = made.content("only private", 300_000)
+    digest = private.registry.push_blob("team/app", data)
+    public = registry.push_blob("public/app", b"public")
+    target = f"/v2/team/app/blobs/{digest}?ns=private.test"
+    assert nodes[2].ask(target, headers={"Authorization": AUTHORIZATION}).body == data
+    for node in nodes:
+        assert node.ask(f"/v2/public/app/blobs/{public}?ns=public.test").body == b"public"
+        assert node.ask(f"/v2/public/app/blobs/{digest}?ns=public.test").status == 404
+
+
 def test_metrics_count_decisions_without_identities(nodes: list[Node], contents: dict[str, CachedContent]) -> None:
     nodes[0].ask(contents["a private blob"].target)
     for answer in ("given", "refused"):
