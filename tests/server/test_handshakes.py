@@ -119,6 +119,8 @@ async def test_missing_client_certificate_is_logged(connect, caplog):
     context = client_context(None)
     with pytest.raises((ssl.SSLError, ConnectionResetError, asyncio.IncompleteReadError)):
         await is_served(connect, context)
+    # The handshake's thread sends the alert to the client before the event loop learns of the failure.
+    await until(lambda: logged_reasons(caplog))
     assert logged_reasons(caplog) == ["peer did not return a certificate"]
 
 
