@@ -95,6 +95,9 @@ def nodes(cluster: Cluster, htpasswd_registry: Registry, blob_store: BlobStore) 
             assert node.ask(f"/blobs/{blob_store.url}/{file}?sig=secret-signature").correct
         with trap() as port:
             assert node.ask(f"/blobs/http://{FORBIDDEN_HOST}:{port}/file").status == 403
+    # A client can have the last byte before the node has measured the source's response.
+    measured = [f"peerd_{source}_response_speed_mib_per_second_count" for source in ("peer", "upstream")]
+    nodes[1].program.wait_until(lambda: all(nodes[1].metric(name) for name in measured), "done with its transfers")
     return nodes
 
 
