@@ -43,6 +43,9 @@ A run is in one of these states (`state.FetchState`):
     any                   it is idle (see below), the connection is slow, or     ENDED
                           it is background work and a client needs the network
 
+A run is *too far ahead* if nobody needs its next chunk yet, and either the cache has no room for the blob or the run is
+*paced*. A paced run keeps one response open, because upstream ignores ranges or the URL's signature may expire.
+
 The state of an offer is QUEUED_FOR_UPSTREAM for upstream, and AT_NODE for any other. A run is removed when an offer has
 brought its first chunk and that response is over, when no offer is left, or when it was ended. Each of its fills ends
 in one of three ways:
@@ -56,9 +59,9 @@ If a client leaves
 
 Its cursor is closed, which removes its pins. Other clients notice nothing. If it was the last one, the runs in flight
 continue, because it may come back and peers may wait for their chunks. A run is *idle*, and is ended, after 15 s in
-which no client reads the blob and no peer asks for one of the run's chunks. A run that is PAUSED because the cache has
-no room may be ended before that. A peer's request never starts a run: if none brings the chunk, the peer hears that
-this node lacks it, and the lease passes on.
+which no client reads the blob and no peer asks for one of the run's chunks. If the cache has no room for the blob, a run
+may end sooner: it is too far ahead, and no client is left to catch up. A peer's request never starts a run: if none
+brings the chunk, the peer hears that this node lacks it, and the lease passes on.
 
 With `--prefetch`, new runs are still started for a minute after the last read, and each has its own 15 s. Without
 it, none are started. Complete chunks stay in the cache, and incomplete ones are dropped.

@@ -17,7 +17,7 @@ No node is in charge, and nodes need not agree. Each has its own view:
                 first node that asks gets it. It is only in the home's memory. It never expires: after the download,
                 the home still refers askers to that node. It passes on only if that node fails or lacks the chunk.
     ranking     the order of peers: by zone, then by recent speed per request. Those that failed lately are left out.
-    deadline    2 s for a response. Several silent nodes in a row get that time in total, not each.
+    deadline    2 s for a response. Several silent nodes in a row share that time, but each gets at least 0.25 s.
     delays      how late responses are in general. All time-outs grow with that, because slow is not dead.
 
 For each chunk, a `SourceSelector` asks holders, then each home. Once it has all their leases, it asks upstream. The
