@@ -274,15 +274,26 @@ def test_file_is_cached_only_with_version(node: Node, origin: Origin, version: d
     url = origin.at(f"/version/{'-'.join(version)}/{size}", file(data, **version))
     assert_read(node, url, data)
     asked = len(origin.asked_for(url.removeprefix(origin.url)))
-    received = node.metric("peerd_received_bytes_total", source="upstream")
     assert node.ask(f"/blobs/{url}").body == data
     again = len(origin.asked_for(url.removeprefix(origin.url))) - asked
     assert (again == 0) == bool(version), "files without a version are not cached"
-    came = 0 if version else size
-    node.program.wait_until(
-        lambda: node.metric("peerd_received_bytes_total", source="upstream") - received == came,
-        "counting the received bytes",
-    )
+
+
+@pytest.mark.parametrize(("version", "copies"), [({"ETag": '"1"'}, 1), ({}, 2)], ids=["cached", "not cached"])
+@pytest.mark.parametrize("size", [1000, 3 * MIB + 17])
+def test_received_bytes_of_two_reads_are_counted(
+    tmp_path: Path, origin: Origin, version: dict[str, str], copies: int, size: int
+) -> None:
+    """A transfer can be counted after its client has the last byte. So the node is new, and has no earlier ones."""
+    data = made.content("counted", size)
+    url = origin.at(f"/counted/{copies}/{size}", file(data, **version))
+    with running_alone(tmp_path) as node:
+        for _ in range(2):
+            assert node.ask(f"/blobs/{url}").body == data
+        node.program.wait_until(
+            lambda: node.metric("peerd_received_bytes_total", source="upstream") == copies * size,
+            "counting the received bytes",
+        )
 
 
 @pytest.mark.parametrize("version", [{"ETag": '"1"'}, {}])
