@@ -59,8 +59,8 @@ If a client leaves
 
 Its cursor is closed, which removes its pins. Other clients notice nothing. If it was the last one, the runs in flight
 continue, because it may come back and peers may wait for their chunks. A run is *idle*, and is ended, after 15 s in
-which no client reads the blob and no peer asks for one of the run's chunks. If the cache has no room for the blob, a run
-may end sooner: it is too far ahead, and no client is left to catch up. A peer's request never starts a run: if none
+which no client reads the blob and no peer asks for one of the run's chunks. If the cache has no room for the blob, a
+run may end sooner: it is too far ahead, and no client is left to catch up. A peer's request never starts a run: if none
 brings the chunk, the peer hears that this node lacks it, and the lease passes on.
 
 With `--prefetch`, new runs are still started for a minute after the last read, and each has its own 15 s. Without
