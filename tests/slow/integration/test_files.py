@@ -279,14 +279,16 @@ def test_file_is_cached_only_with_version(node: Node, origin: Origin, version: d
     assert (again == 0) == bool(version), "files without a version are not cached"
 
 
-@pytest.mark.parametrize(("version", "copies"), [({"ETag": '"1"'}, 1), ({}, 2)], ids=["cached", "not cached"])
+@pytest.mark.parametrize(
+    ("version", "copies"), [({"ETag": '"1"'}, 1), ({"Last_Modified": "Thu, 01 Jan 2026 00:00:00 GMT"}, 1), ({}, 2)]
+)
 @pytest.mark.parametrize("size", [1000, 3 * MIB + 17])
 def test_received_bytes_of_two_reads_are_counted(
     tmp_path: Path, origin: Origin, version: dict[str, str], copies: int, size: int
 ) -> None:
     """A transfer can be counted after its client has the last byte. So the node is new, and has no earlier ones."""
     data = made.content("counted", size)
-    url = origin.at(f"/counted/{copies}/{size}", file(data, **version))
+    url = origin.at(f"/counted/{'-'.join(version)}/{size}", file(data, **version))
     with running_alone(tmp_path) as node:
         for _ in range(2):
             assert node.ask(f"/blobs/{url}").body == data
