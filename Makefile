@@ -13,8 +13,8 @@ TESTS ?= tests bench/tests
 BENCH ?=
 COMPARE_FROM ?= $(NEW_SEED)
 HISTORIES ?= --count 5000
-SOAK ?= tests/slow/compare tests/containerd/test_rounds.py tests/slow/crash tests/slow/chaos tests/slow/drain tests/slow/fuzz tests/slow/leaks tests/reading/test_reader_properties.py \
-	tests/server/test_paused_clients.py bench/tests/test_simulated_clusters.py tests/slow/integration/test_images.py tests/hub/test_transformers.py \
+SOAK ?= tests/search/compare tests/containerd/test_rounds.py tests/search/crash tests/search/chaos tests/search/drain tests/search/fuzz tests/search/leaks tests/reading/test_reader_properties.py \
+	tests/server/test_paused_clients.py bench/tests/test_simulated_clusters.py tests/integration/test_images.py tests/hub/test_transformers.py \
 	tests/consent/test_properties.py tests/reading/test_events_during_reads.py tests/gossip/properties bench/tests/test_gossip.py
 # Number of test processes. Many tests wait for real time-outs, so each of two cores needs three to stay busy.
 JOBS ?= 6
@@ -87,23 +87,23 @@ soak: $(VENV)/.installed-transformers  ## Run the fault tests with their full co
 
 compare: $(VENV)/.installed-dev  ## Compare pulls and overlaybd's reads with and without peerd for 300 new seeds
 	PEERD_COMPARE_SEEDS="$$(seq $(COMPARE_FROM) $$(($(COMPARE_FROM) + 299)))" \
-		$(BIN)/python -m pytest --numprocesses 3 --dist loadgroup tests/slow/compare
+		$(BIN)/python -m pytest --numprocesses 3 --dist loadgroup tests/search/compare
 
 compare-with-faults: $(VENV)/.installed-dev  ## Fail unless the comparison finds each old fault that is put back
-	for fault in $$($(BIN)/python -c 'from tests.slow.compare.faults import FAULTS; print(*FAULTS)'); do \
+	for fault in $$($(BIN)/python -c 'from tests.search.compare.faults import FAULTS; print(*FAULTS)'); do \
 		echo "$$fault:"; \
-		PEERD_COMPARE_FAULT=$$fault $(BIN)/python -m pytest tests/slow/compare/test_workloads.py | grep -A3 '^too high' || exit 1; \
+		PEERD_COMPARE_FAULT=$$fault $(BIN)/python -m pytest tests/search/compare/test_workloads.py | grep -A3 '^too high' || exit 1; \
 	done
-	for fault in $$($(BIN)/python -c 'from tests.slow.compare.faults import LAZY_FAULTS; print(*LAZY_FAULTS)'); do \
+	for fault in $$($(BIN)/python -c 'from tests.search.compare.faults import LAZY_FAULTS; print(*LAZY_FAULTS)'); do \
 		echo "$$fault:"; \
-		PEERD_COMPARE_FAULT=$$fault $(BIN)/python -m pytest tests/slow/compare/lazy | grep -A3 '^unintended' || exit 1; \
+		PEERD_COMPARE_FAULT=$$fault $(BIN)/python -m pytest tests/search/compare/lazy | grep -A3 '^unintended' || exit 1; \
 	done
 
 histories: $(VENV)/.installed-dev  ## Check the rules for consent and kept content in new generated histories
-	$(BIN)/python -m tests.slow.histories $(HISTORIES)
+	$(BIN)/python -m tests.search.histories $(HISTORIES)
 
 histories-with-faults: $(VENV)/.installed-dev  ## Fail unless histories find each old fault that is put back
-	$(BIN)/python -m tests.slow.histories --seed 1 --count 5000 --each-fault
+	$(BIN)/python -m tests.search.histories --seed 1 --count 5000 --each-fault
 
 bench: $(VENV)/.installed-dev  ## Run the benchmarks and update docs/benchmarks.md
 	$(BIN)/python -m bench $(BENCH)

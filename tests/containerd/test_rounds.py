@@ -10,7 +10,7 @@ import pytest
 
 from tests.containerd.fleet import Fleet, running_fleet
 from tests.containerd.processes import kinds, open_files, resident_bytes, threads
-from tests.slow.leaks.resources import wait_for_stable_resources
+from tests.search.leaks.resources import wait_for_stable_resources
 from tests.support.nodes import Node
 from tests.support.oci import OciImage, image_of, random_layer
 from tests.support.seeds import SEED

@@ -17,8 +17,8 @@ _RUN_BY = {
     r"docs/first-steps\.md peerd .*": "tests/docs/test_consoles.py",
     r"docs/operations\.md (peerd|promtool) .*": "tests/docs/test_consoles.py",
     r"docs/uninstall\.md peerd hosts restore": "tests/docs/test_consoles.py",
-    r"docs/first-steps\.md (docker-compose|skopeo) .*": "tests/slow/compose/test_compose.py",
-    r"(README|docs/(build|kubernetes))\.md docker(-compose)? .*": "tests/slow/compose/test_compose.py",
+    r"docs/first-steps\.md (docker-compose|skopeo) .*": "tests/compose/test_compose.py",
+    r"(README|docs/(build|kubernetes))\.md docker(-compose)? .*": "tests/compose/test_compose.py",
     r"(README|docs/[a-z-]+)\.md (helm|kubectl) .*": "tests/helm/test_commands.py",
     r"docs/gitops\.md peerd certs init --out ca": "tests/helm/test_commands.py",
 }
@@ -43,7 +43,7 @@ def lines() -> list[Line]:
 
 
 def lines_for(test: str) -> list[Line]:
-    """The commands that a test file runs, such as `tests/slow/compose/test_compose.py`."""
+    """The commands that a test file runs, such as `tests/compose/test_compose.py`."""
     found = [line for line in lines() if line.run_by == [test]]
     assert found, f"{test} runs no command of the docs"
     return found

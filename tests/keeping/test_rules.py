@@ -1,4 +1,4 @@
-"""The decisions about kept content. `tests/slow/histories` checks that nodes follow them."""
+"""The decisions about kept content. `tests/search/histories` checks that nodes follow them."""
 
 import pytest
 

@@ -1,0 +1,33 @@
+"""Old faults that the comparison must find. `python -m tests.search.compare.faults NAME …` is peerd with one.
+
+Each change is a file of the product, a text in it, and its replacement.
+"""
+
+import sys
+
+from tests.search.histories.faults import put_back
+
+FAULTS = {
+    "chunks-are-evicted-before-use": (
+        ("fetching/cursors.py", "() if self._cache.is_kept(entry) else self.of(entry)", "()"),
+        ("fetching/proofs.py", "running.next_chunk < index and not self._flights.has_room(entry)", "False"),
+    ),
+    "runs-hear-late-of-their-client": (("reading/reader.py", "1 if is_followed else ", ""),),
+    "pause-only-doubles": (
+        ("fetching/hosts.py", "min(at_once, window.running) > self._cap", "False"),
+        ("fetching/hosts.py", " and (key in self._refused or not want.awaited)", ""),
+    ),
+}
+
+LAZY_FAULTS = {
+    "unknown-signatures-are-not-shared": (("content/key.py", "if not unknown_query or ", "if True or "),),
+    "overlaybd-is-refused": (("routes/error_responses.py", "if not is_lazy_read or ", "if True or "),),
+    "expiry-aborts-the-body": (("routes/responses/sending.py", 'if self.kind != "file" or ', "if True or "),),
+}
+"""Those that only overlaybd meets."""
+
+if __name__ == "__main__":
+    put_back((FAULTS | LAZY_FAULTS)[sys.argv.pop(1)])
+    from peerd import main
+
+    main()

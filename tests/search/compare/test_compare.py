@@ -1,0 +1,59 @@
+"""A pull or a download through peerd ends and costs as it would without it, except as docs/differences.md says.
+
+`PEERD_COMPARE_SEEDS` has the seeds of the situations, and `PEERD_COMPARE_PROGRAM` the path of another peerd.
+"""
+
+import os
+import re
+from collections.abc import Iterator
+from concurrent.futures import Future
+from dataclasses import replace
+from pathlib import Path
+from tempfile import TemporaryDirectory
+
+import pytest
+
+from tests.search.compare.batches import for_each_seed, in_background
+from tests.search.compare.differences import INTENDED, Difference, differences, row_of
+from tests.search.compare.machines import running_machines
+from tests.search.compare.situations import Situation, situation
+
+SEEDS = [int(seed) for seed in os.environ.get("PEERD_COMPARE_SEEDS", "").split()] or [*range(1, 16), 26, 29, 41, 45, 52]
+PROGRAM = os.environ.get("PEERD_COMPARE_PROGRAM")
+AT_ONCE = 8
+"""Situations mostly wait: for pauses between pulls, and for retries."""
+
+Played = dict[int, Future[list[Difference]]]
+
+
+@pytest.fixture(scope="module")
+def played(request: pytest.FixtureRequest) -> Iterator[Played]:
+    """The unintended differences of each seed of a batch. All are played in the background."""
+    situations = [situation(seed) for seed in request.param]
+    # The same under other names.
+    repeats = {one.seed: replace(one, seed=one.seed + 10**10) for one in situations}
+    with (
+        TemporaryDirectory(prefix="peerd-tests-") as folder,
+        running_machines(Path(folder), [*situations, *repeats.values()], PROGRAM and Path(PROGRAM)) as machines,
+    ):
+
+        def play(one: Situation) -> list[Difference]:
+            sides = machines.play(one, with_peerd=False), machines.play(one, with_peerd=True)
+            found = [difference for difference in differences(one, *sides) if row_of(difference) is None]
+            if found and one.seed in repeats and all(difference.may_be_chance for difference in found):
+                return play(repeats[one.seed])
+            return found
+
+        with in_background(play, {one.seed: one for one in situations}, AT_ONCE) as results:
+            yield results
+
+
+@for_each_seed(SEEDS, "pulls")
+def test_all_differences_are_intended(played: Played, seed: int) -> None:
+    if unintended := played[seed].result():
+        pytest.fail("\n".join(map(str, [situation(seed), *unintended])), pytrace=False)
+
+
+def test_manual_has_the_intended_differences() -> None:
+    manual = (Path(__file__).parents[3] / "docs" / "differences.md").read_text()
+    assert re.findall(r"^\| \*\*(.+?)\*\*", manual, re.MULTILINE) == list(INTENDED)

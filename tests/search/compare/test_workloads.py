@@ -1,0 +1,66 @@
+"""Large downloads through a node cost what they would without it, plus the allowances of docs/differences.md.
+
+Each third of `PEERD_COMPARE_SEEDS` is also the seed of a workload. `PEERD_COMPARE_FAULT` names a fault to put back.
+"""
+
+import os
+import sys
+from collections.abc import Iterator
+from concurrent.futures import Future
+from pathlib import Path
+
+import pytest
+
+from tests.search.compare.allowances import allowed_for_file
+from tests.search.compare.batches import in_background
+from tests.search.compare.faults import FAULTS, LAZY_FAULTS
+from tests.search.compare.one_node import play
+from tests.search.compare.workloads import Workload, workload
+from tests.support.forked import forked_peerd
+
+SEEDS = [int(seed) for seed in os.environ.get("PEERD_COMPARE_SEEDS", "").split()][::3] or [32, 51, 75, 144]
+PROGRAM, FAULT = os.environ.get("PEERD_COMPARE_PROGRAM"), os.environ.get("PEERD_COMPARE_FAULT")
+AT_ONCE = 4
+
+Played = dict[int, Future[list[str]]]
+
+
+def excesses(one: Workload, program: list[str]) -> dict[str, str]:
+    """A description of each kind of cost that is too high."""
+    without, with_peerd = play(one, program)
+    found = {}
+    for file, through in with_peerd.items():
+        direct, allowed = without[file], allowed_for_file(one, file, without[file].cost, through.errors)
+        for name in through.cost.beyond(allowed) + ["failures"] * (len(through.failures) > len(direct.failures)):
+            found[name] = (
+                f"too high: {name} of {file}\n  without peerd: {direct.cost} {direct.failures}\n  allowed: {allowed}\n"
+                f"  with peerd: {through.cost} {through.failures}\n  requested chunks: {', '.join(through.ranges)}"
+            )
+    return found
+
+
+@pytest.fixture(scope="module")
+def played() -> Iterator[Played]:
+    """The excesses of each seed. All are played in the background."""
+    program = [sys.executable, "-m", "tests.search.compare.faults", FAULT] if FAULT else [PROGRAM or forked_peerd()]
+
+    def repeated(one: Workload) -> list[str]:
+        """A busy machine can cause each of them once: nodes replace connections that seem slow."""
+        first = excesses(one, program)
+        return [text for name, text in excesses(one, program).items() if name in first] if first else []
+
+    with in_background(repeated, {seed: workload(seed) for seed in SEEDS}, AT_ONCE) as results:
+        yield results
+
+
+@pytest.mark.xdist_group("workloads")
+@pytest.mark.parametrize("seed", SEEDS)
+def test_costs_are_within_the_allowances(played: Played, seed: int) -> None:
+    if found := played[seed].result():
+        pytest.fail("\n".join([str(workload(seed)), *found]), pytrace=False)
+
+
+@pytest.mark.parametrize("name", FAULTS | LAZY_FAULTS)
+def test_old_fault_can_be_put_back(name: str) -> None:
+    for path, text, _ in (FAULTS | LAZY_FAULTS)[name]:
+        assert (Path(__file__).parents[3] / "app" / path).read_text().count(text) == 1

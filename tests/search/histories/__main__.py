@@ -1,0 +1,138 @@
+"""Plays generated histories: `python -m tests.search.histories --help`. Exits with 1 after a violation."""
+
+import argparse
+import gc
+import logging
+import multiprocessing
+import os
+import re
+import secrets
+import subprocess
+import sys
+import tempfile
+import time
+from collections import Counter
+from collections.abc import Iterator
+from contextlib import contextmanager, nullcontext
+from functools import partial
+from pathlib import Path
+
+from tests.search.histories.copies import waiting_for_copies
+from tests.search.histories.faults import FAULTS, put_back
+from tests.search.histories.loop import replace_clocks
+
+
+def parsed_arguments() -> argparse.Namespace:
+    parser = argparse.ArgumentParser(prog="python -m tests.search.histories", description="Plays generated histories.")
+    parser.add_argument("--seed", type=int, default=secrets.randbelow(10**9), help="of the first one; default: new")
+    parser.add_argument("--count", type=int, default=1)
+    parser.add_argument("--example", action="append", help="play this seed or name of examples.py; may be repeated")
+    parser.add_argument("--jobs", type=int, default=len(os.sched_getaffinity(0)))
+    parser.add_argument("--violations", type=int, default=1, help="stop after this many")
+    parser.add_argument("--fault", choices=FAULTS, help="put this fault of an earlier release back")
+    parser.add_argument("--each-fault", action="store_true", help="put each back in turn, and expect a violation")
+    parser.add_argument("--no-shrinking", action="store_true", help="print a history with all its steps")
+    parser.add_argument("--log", action="store_true", help="print the logs of the nodes for each shrunk history")
+    return parser.parse_args()
+
+
+def outcome(folder: Path, seed: int | str, *, shrinks: bool, logs: bool) -> tuple[str | None, Counter[str]]:
+    """A report of the violation of a seed or an example, if it has one; and how often it has tried ready content."""
+    from tests.search.histories.examples import EXAMPLES
+    from tests.search.histories.steps import generated, shrunk
+    from tests.search.histories.world import played
+
+    history = generated(int(seed)) if str(seed).isdigit() else EXAMPLES[seed]
+    tried = Counter[str]()
+    play = partial(played, folder=folder / str(os.getpid()), tried=Counter())
+    if (found := play(history, tried=tried)) is None:
+        return None, tried
+    short = (
+        shrunk(history, lambda one: (again := play(one)) is not None and again.rule == found.rule)
+        if shrinks
+        else history
+    )
+    with printed_logs() if logs else nullcontext():
+        again = play(short) if shrinks or logs else None
+    return f"{again or found}\n  {short}", tried
+
+
+@contextmanager
+def printed_logs() -> Iterator[None]:
+    from tests.search.histories.loop import PROCESS
+
+    def with_node(record: logging.LogRecord) -> bool:
+        record.node, record.at = PROCESS.get() and PROCESS.get().machine.name, time.monotonic() - 1000
+        return True
+
+    handler = logging.StreamHandler(sys.stdout)
+    handler.addFilter(with_node)
+    logging.basicConfig(level=logging.INFO, handlers=[handler], format="%(at)8.2f %(node)s %(message)s", force=True)
+    yield
+    silence_logs()
+
+
+def silence_logs() -> None:
+    logging.basicConfig(level=logging.ERROR, handlers=[logging.NullHandler()], force=True)
+
+
+def are_all_faults_found() -> bool:
+    """Whether for each fault a history violates a rule if that is put back, and only then."""
+    command = [word for word in sys.orig_argv if word != "--each-fault"] + ["--no-shrinking"]
+    seeds: dict[str, str] = {}
+    for name, fault in FAULTS.items():
+        report = subprocess.run([*command, "--fault", name], stdout=subprocess.PIPE, text=True, check=False).stdout
+        summary = [line for line in report.splitlines() if not line.startswith("  ")]
+        print(f"{name}, against rule {fault.rule}:", *summary, sep="\n  ", flush=True)
+        if seed := re.search(r"^  seed (\d+):", report, re.MULTILINE):
+            seeds[name] = seed[1]
+    missed = [name for name in FAULTS if name not in seeds]
+    print(f"faults that no history finds: {', '.join(missed) or 'none'}")
+    print(f"without the faults, the seeds {', '.join(seeds.values())}:", flush=True)
+    examples = [f"--example={seed}" for seed in dict.fromkeys(seeds.values())]
+    return bool(examples) and subprocess.run([*command, *examples], check=False).returncode == 0 and not missed
+
+
+def main() -> int:
+    arguments = parsed_arguments()
+    if arguments.each_fault:
+        return 0 if are_all_faults_found() else 1
+    if os.environ.get("PYTHONHASHSEED") != "0":  # The order of sets must be the same in each run of a seed.
+        seeded = [*sys.orig_argv, "--seed", str(arguments.seed)]
+        os.execve(sys.executable, seeded, os.environ | {"PYTHONHASHSEED": "0"})
+    replace_clocks()
+    if arguments.fault:
+        put_back(FAULTS[arguments.fault].changes)
+    from tests.search.histories.steps import seeds_with
+    from tests.search.histories.surroundings import replaced_surroundings
+
+    silence_logs()
+    gc.freeze()
+    gc.set_threshold(50_000)
+    began, count, violations = time.monotonic(), 0, 0
+    reached, tries = Counter[str](), Counter[str]()
+    with (
+        replaced_surroundings(),
+        tempfile.TemporaryDirectory(dir="/dev/shm" if os.access("/dev/shm", os.W_OK) else None) as folder,
+        waiting_for_copies(),
+        multiprocessing.get_context("fork").Pool(arguments.jobs) as pool,
+    ):
+        needs = FAULTS[arguments.fault].needs if arguments.fault else set()
+        seeds = arguments.example or seeds_with(needs, range(arguments.seed, arguments.seed + arguments.count))
+        play = partial(outcome, Path(folder), shrinks=not arguments.no_shrinking, logs=arguments.log)
+        for report, tried in pool.imap(play, seeds):
+            count += 1
+            reached.update(tried.keys())
+            tries.update(tried)
+            if report is not None:
+                print(report, flush=True)
+                if (violations := violations + 1) == arguments.violations:
+                    break
+    print(f"{count} histories from seed {arguments.seed} in {time.monotonic() - began:.0f} s: {violations} violations")
+    for kind in sorted(reached):
+        print(f"  {kind}: ready in {reached[kind]} histories, and tried {tries[kind]} times without upstream")
+    return int(violations > 0)
+
+
+if __name__ == "__main__":
+    sys.exit(main())

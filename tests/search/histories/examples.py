@@ -1,0 +1,231 @@
+"""Histories that once broke a rule. They are written out, because the history of a seed changes with the generator."""
+
+from tests.search.histories.machine import EACH_POOL
+from tests.search.histories.steps import ALL, HOLDER, History, Step
+from tests.search.histories.upstream import LOGINS_FAIL
+from tests.search.histories.versions import FILE, IMAGES, INDEXES, MODEL, repository_of
+
+OPEN, CLOSED, OTHER = IMAGES
+OPEN_INDEX, CLOSED_INDEX = INDEXES
+
+
+def _step(kind: str, *arguments: object, then: float = 0.0) -> Step:
+    return Step(kind, arguments, then)
+
+
+def _history(*steps: Step, pools: str = "xxy", with_credential: str = "abc", seed: int = 1, **more: bool) -> History:
+    return History(seed, 401, dict(zip("abcd", pools, strict=False)), with_credential, steps, **more)
+
+
+def _listed(tag: str, pool: str | None = None, copies: int | None = 1) -> Step:
+    return _step("list", ALL, tag, pool, copies, then=9)
+
+
+TRY = _step("try_ready")
+OUTAGE, NO_OUTAGE = _step("outage", "502", then=8), _step("outage", None, then=8)
+PRESS, FREE = _step("fill", ALL, "below the reserve", then=6), _step("free", ALL)
+RENEW = _step("renew_password", then=5)
+
+
+def _moves_and_fails(tag: str) -> History:
+    return _history(_listed(tag), _step("push_and_fail", tag), TRY)
+
+
+EXAMPLES = {
+    "only-holder-lacks-a-chunk": _history(
+        _listed(CLOSED, "x", None),
+        _step("delete", CLOSED, then=2),
+        _step("purge", HOLDER, CLOSED, then=0.5),
+        _step("typo", ALL, then=2),
+    ),
+    "private-copy-in-an-outage": _history(
+        _step("read", "c", "alice", CLOSED, then=0.5),
+        _step("list", ALL, CLOSED, "x", 1, then=6),
+        _step("outage", "502", then=2),
+        _step("read", "c", "alice", OTHER, then=0.5),
+        _step("outage", None, then=2),
+        pools="yxx",
+        with_credential="ab",
+    ),
+    "list-is-new-to-another-node": _history(
+        _step("list", ALL, OPEN, None, 1, then=6),
+        _step("list", "a", OPEN, None, None, then=6),
+        _step("list", "d", OTHER, None, None, then=6),
+        _step("cut_off", "c", then=0.05),
+        _step("wait", ALL, OTHER, then=2),
+        pools="yyxx",
+        with_credential="a",
+    ),
+    "image-is-listed-after-its-deletion": _history(
+        _step("pull", "c", None, OPEN, then=2), _step("delete", OPEN, then=2), _listed(OPEN)
+    ),
+    "password-is-renewed": _history(_listed(CLOSED), RENEW, TRY, _step("delete", CLOSED, then=5), RENEW, TRY, RENEW),
+    "password-is-renewed-twice-after-a-deletion": _history(
+        _listed(CLOSED, "x"), _step("delete", CLOSED, then=4), RENEW, RENEW, pools="xyy"
+    ),
+    "logins-fail-after-a-deletion": _history(
+        _listed(CLOSED), _step("delete", CLOSED, then=5), _step("outage", LOGINS_FAIL, then=18), NO_OUTAGE
+    ),
+    "holder-is-refused-between-two-checks": _history(
+        _listed(CLOSED, "x", None),
+        _step("outage", LOGINS_FAIL),
+        _step("pull", "a", None, OTHER, then=0.3),
+        pools="xyy",
+    ),
+    "holder-has-missed-a-deletion": _history(
+        _listed(CLOSED, "x"),
+        _step("read", "c", None, CLOSED, then=2),
+        _step("kill", "a"),
+        _step("delete", CLOSED),
+        _step("read", "c", None, CLOSED, then=2),
+        _step("outage", "502"),
+        _step("start", "a", then=7),
+        pools="xyy",
+    ),
+    "tag-moves-before-an-outage": _moves_and_fails(OPEN_INDEX),
+    "file-changes-before-an-outage": _moves_and_fails(FILE),
+    "new-file-is-known-only-to-a-token": _history(
+        _listed(FILE, "x"), _step("push", FILE), _step("pull", "c", "alice", FILE, then=0.5), pools="xyy"
+    ),
+    "new-image-is-pulled-past-the-node": _history(
+        _listed(CLOSED, "x"), _step("push", CLOSED), _step("pull_past", "c", "alice", CLOSED), pools="xyy"
+    ),
+    "new-image-in-containerd-loses-a-part": _history(
+        _step("list", ALL, CLOSED_INDEX, "x", 1, then=7),
+        _step("push", CLOSED_INDEX),
+        _step("pull_past", "a", "alice", CLOSED_INDEX, then=0.5),
+        _step("lose", CLOSED_INDEX, "manifests"),
+        _step("read", "a", "alice", CLOSED_INDEX, then=2),
+        seed=34,
+    ),
+    "two-images-lose-a-part": _history(
+        _listed(CLOSED),
+        _listed(OTHER),
+        _step("read", "c", "alice", CLOSED, then=1),
+        _step("read", "c", "alice", OTHER, then=1),
+        _step("lose", CLOSED, "blobs", then=1),
+        _step("read", "c", "alice", CLOSED, then=2),
+        _step("lose", OTHER, "blobs"),
+        _step("read", "c", "alice", OTHER, then=2),
+    ),
+    "new-holder-gets-a-lost-part-from-a-peer": _history(
+        _step("delete", OPEN, then=2),
+        _step("list", ALL, OTHER, EACH_POOL, 2, then=6),
+        _step("kill", HOLDER, then=5),
+        _step("lose", OTHER, "blobs", then=4),
+        _step("cut_off", HOLDER, then=0.05),
+        pools="yyy",
+        seed=194132507,
+        has_two_platforms=True,
+    ),
+    "peer-is-cut-off-between-a-lost-part-and-its-grants": _history(
+        _step("delete", OPEN, then=2),
+        _step("list", ALL, OTHER, EACH_POOL, 2, then=6),
+        _step("kill", HOLDER, then=5),
+        _step("lose", OTHER, "blobs", then=3.328),
+        _step("cut_off", "c", then=4),
+        pools="yyy",
+        seed=194132507,
+        has_two_platforms=True,
+    ),
+    "full-disk-ends-a-run-from-a-peer": _history(
+        _step("read", "c", "alice", MODEL, then=0.5),
+        _step("list", ALL, MODEL, "x", 2, then=6),
+        _step("fill", HOLDER, "full", then=3),
+        pools="xyx",
+        with_credential="a",
+        seed=510197244,
+    ),
+    "model-gives-way-on-a-full-disk": _history(
+        _listed(MODEL, "y"), _step("fill", "c", "full", then=2), _step("delete", MODEL, then=5)
+    ),
+    "branch-moves-before-an-outage": _moves_and_fails(MODEL),
+    "only-one-version-fits": _history(_listed(FILE), _step("push_and_fail", FILE), TRY, has_small_caches=True),
+    "cleanup-leaves-the-index": _history(
+        _listed(CLOSED_INDEX),
+        _step("read", "a", "alice", CLOSED_INDEX, then=2),
+        _step("lose", CLOSED_INDEX, "manifests", then=2),
+        _step("read", "a", "alice", CLOSED_INDEX, then=2),
+        PRESS,
+    ),
+    "copy-moves-to-another-platform": _history(
+        _listed(OPEN_INDEX, "x"),
+        _listed(OPEN_INDEX, EACH_POOL),
+        TRY,
+        _step("delete", OPEN_INDEX, then=5),
+        _listed(OPEN_INDEX, "y"),
+        has_two_platforms=True,
+    ),
+    "only-one-platform-has-the-new-version": _history(
+        _listed(OPEN_INDEX, EACH_POOL),
+        _step("kill", "c"),
+        _step("push", OPEN_INDEX, then=6),
+        _step("outage", "502"),
+        _step("cut_off", "c"),
+        _step("start", "c", then=12),
+        _step("reconnect", "c", then=0.4),
+        TRY,
+        _step("delete", OPEN_INDEX),
+        NO_OUTAGE,
+        has_two_platforms=True,
+    ),
+    "other-names-fill-the-tables": _history(
+        _listed(MODEL),
+        _step("read_others", ALL),
+        _step("outage", "502"),
+        _step("read_others", ALL, then=4),
+        TRY,
+        has_small_tables=True,
+    ),
+    "pod-starts-on-a-full-disk": _history(_step("fill", "c", "full"), _listed(MODEL, "x", None), TRY),
+    "entry-gets-its-digest": _history(
+        _listed(OPEN), _step("delete", OPEN, then=5), PRESS, _step("pin", OPEN, then=8), _step("pin", OPEN, then=8)
+    ),
+    "holder-of-an-edited-entry-is-replaced": _history(
+        _step("pull", "c", None, OPEN, then=2),
+        _listed(OPEN, "y"),
+        _step("delete", OPEN, then=4),
+        _step("remove_images", ALL),
+        _step("list", ALL, OPEN, "x", None),
+        _step("pin", OPEN, then=3.9),
+        _step("replace", "a", then=1),
+        pools="xzy",
+    ),
+    "private-entry-gets-its-digest": _history(
+        _listed(CLOSED_INDEX, "x", None), _step("delete", CLOSED_INDEX, then=8), _step("pin", CLOSED_INDEX, then=4), TRY
+    ),
+    "list-is-empty-for-a-moment": _history(
+        _listed(OPEN), _step("delete", OPEN, then=5), _step("empty_list", ALL, then=5)
+    ),
+    "token-is-refused-at-another-endpoint": _history(
+        _step("make_private", repository_of(MODEL)),
+        _step("pull", "c", "alice", MODEL, then=2),
+        _step("revoke", "alice", then=2),
+        _step("read", "c", "alice", MODEL, then=3),
+    ),
+    "guesses-follow-a-refusal-after-a-restart": _history(
+        _step("read", "c", "alice", CLOSED_INDEX, then=2),
+        _step("kill", "c"),
+        _step("start", "c", then=2),
+        _step("revoke", "alice", then=3),
+        _step("read", "c", "alice", CLOSED_INDEX, then=0.5),
+        _step("guess_tokens", "c", CLOSED_INDEX),
+        with_credential="a",
+        has_small_tables=True,
+    ),
+    "model-is-closed-before-an-outage": _history(
+        _listed(MODEL, None, None),
+        _step("make_private", repository_of(MODEL), then=2),
+        _step("pull", "c", None, MODEL, then=2),
+        _step("outage", "502", then=18),
+        with_credential="",
+    ),
+    "file-is-closed-on-a-full-disk": _history(
+        _step("pull", "c", None, FILE, then=2),
+        _step("pull", "a", None, FILE, then=2),
+        _step("make_private", repository_of(FILE)),
+        _step("fill", "c", "full"),
+        _step("pull", "c", None, FILE, then=1),
+        _step("kill", "c"),
+    ),
+}

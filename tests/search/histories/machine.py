@@ -1,0 +1,297 @@
+"""A machine of a history: its disk, its containerd, its list, and the node that `app.assembly` builds on it."""
+
+import asyncio
+import json
+import shutil
+import time
+from collections.abc import AsyncIterator, Coroutine
+from contextlib import nullcontext, suppress
+from contextvars import Context
+from functools import cache, lru_cache
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any, Self
+
+from app.assembly import running
+from app.cache.layout import Layout, read_whole
+from app.cache.room import Disk
+from app.containerd.store.inventory import HeldBlob
+from app.containerd.store.inventory import Image as StoredImage
+from app.content.digest import Digest
+from app.content.key import ContentKey
+from app.content.manifest_document import BlobDescriptor
+from app.main import application
+from app.settings import Settings
+from app.settings.loading import load_settings
+from tests.search.histories.loop import PROCESS
+from tests.search.histories.upstream import ROBOT, basic
+from tests.search.histories.versions import (
+    CHUNK_BYTES,
+    FILES_URL,
+    HOST,
+    HUB_HOST,
+    HUB_URL,
+    Version,
+    kind_of,
+    reference_of,
+)
+
+TTL_SECONDS, INTERVAL_SECONDS = 1, 3
+CAPACITY = 100 << 30
+FREE = {"roomy": 0.5, "below the reserve": 0.155, "full": 0.0}
+"""The share of a disk that other programs leave."""
+
+EACH_POOL = "each"
+"""In place of a pool: the entry is split into one for each."""
+
+_NO_HANDOVER = SimpleNamespace(offered=lambda _folder: nullcontext(), is_requested=False, is_done=False)
+_APPLICATIONS: dict[str, Any] = {}
+
+
+class Containerd:
+    """Stands in for `ContainerdApi` and `Snapshots`. The blobs of its images are files, as in a content folder."""
+
+    def __init__(self, folder: Path, architecture: str) -> None:
+        self._architecture = architecture
+        self.folder = folder / "blobs/sha256"
+        self.folder.mkdir(parents=True)
+        self.stored: dict[str, tuple[Version, float]] = {}
+        self._changed = asyncio.Event()
+
+    def store(self, image: Version) -> None:
+        self.stored[image.tag] = image, time.time()
+        self._collect()
+
+    def remove_images(self) -> None:
+        self.stored.clear()
+        self._collect()
+
+    def _collect(self) -> None:
+        parts = {digest[7:]: data for image, _ in self.stored.values() for digest, data in self._parts(image).items()}
+        for file in list(self.folder.iterdir()):
+            if parts.pop(file.name, None) is None:
+                file.unlink()
+        for name, data in parts.items():
+            (self.folder / name).write_bytes(data)
+        self._changed.set()
+
+    def _parts(self, image: Version) -> dict[str, bytes]:
+        return image.by_platform[self._architecture]
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        pass
+
+    async def version(self) -> str:
+        return "2"
+
+    async def images(self) -> list[StoredImage]:
+        return [
+            StoredImage(f"{HOST}/{tag}", BlobDescriptor(one.media_types[one.id], Digest.parse(one.id), len(one.parts[one.id])), at)
+            for tag, (one, at) in self.stored.items()
+        ]  # fmt: skip
+
+    async def blobs(self) -> dict[Digest, HeldBlob]:
+        return {
+            Digest.parse(digest): HeldBlob(len(data), frozenset(map(Digest.parse, self._parts(image))), is_pulled=True)
+            for image, _ in self.stored.values()
+            for digest, data in self._parts(image).items()
+        }
+
+    async def snapshot(self, _name: object) -> None:
+        """It unpacks nothing."""
+
+    async def leases(self, _owner: str) -> list[str]:
+        return []
+
+    async def read(self, digest: Digest, offset: int, size: int) -> AsyncIterator[bytes]:
+        with suppress(FileNotFoundError):
+            yield (self.folder / digest.hex).read_bytes()[offset : offset + size]
+
+    async def events(self) -> AsyncIterator[str]:
+        while await self._changed.wait():
+            self._changed.clear()
+            yield "/images/update"
+
+
+class Process:
+    """One incarnation of a node. `listeners` has the applications that it serves, by option."""
+
+    def __init__(self, machine: "Machine") -> None:
+        self.machine = machine
+        self.tasks: dict[asyncio.Task[Any], None] = {}
+        self.listeners: dict[str, Any] = {}
+        self.node: Any = None
+        self.is_killed = False
+        self.started_at = time.monotonic()
+        self.stopping = asyncio.Event()
+        self._context = Context()
+        self._context.run(PROCESS.set, self)
+
+    def start(self, work: Coroutine[Any, Any, Any]) -> asyncio.Task[Any]:
+        return asyncio.get_running_loop().create_task(work, context=self._context.copy())
+
+    async def end(self) -> None:
+        while self.tasks:
+            for task in self.tasks:
+                task.cancel()
+            await asyncio.wait(self.tasks)
+        asyncio.get_running_loop().cancel_timers(self)
+
+
+class Machine:
+    """`pool` is its label, and `listed` its file's entries by tag: a pool or None, and a number of copies or None.
+
+    `pinned` has the digests that some entries name next to their tags.
+    """
+
+    def __init__(
+        self, world: Any, name: str, folder: Path, *, has_credential: bool, pool: str, architecture: str
+    ) -> None:
+        self.architecture = architecture
+        self.world = world
+        self.name = name
+        self.folder = folder
+        self.has_credential = has_credential
+        self.pool = pool
+        self.layout = Layout(folder / "cache")
+        self.containerd = Containerd(folder / "containerd", architecture)
+        self.listed: dict[str, tuple[str | None, int | None]] = {}
+        self.list_changed_at: dict[str, float] = {}
+        self.pinned: dict[str, str] = {}
+        self.has_typo = False
+        self.is_list_empty = False
+        self.disk = "roomy"
+        self.is_cut_off = False
+        self.process: Process | None = None
+        self._run: asyncio.Task[None]
+        self.write_password(0)
+        self.write_list()
+
+    def write_password(self, number: int) -> None:
+        entry = {"auth": basic(ROBOT, number).split()[1]}
+        (self.folder / "auth.json").write_text(json.dumps({"auths": {HOST: entry, HUB_HOST: entry}}))
+
+    def write_list(self) -> None:
+        self.is_list_empty = False
+        self.list_written_at = time.monotonic()
+        entries: list[object] = [entry for tag in self.listed for entry in self._entries(tag)]
+        (self.folder / "keep.yaml").write_text(json.dumps({"keep": entries + ["other::1"] * self.has_typo}))
+
+    def _entries(self, tag: str) -> list[dict[str, object]]:
+        pool, copies = self.listed[tag]
+        reference = reference_of(tag) + (f"@{self.pinned[tag]}" if tag in self.pinned else "")
+        entry = {kind_of(tag).replace("index", "image"): reference} | ({"copies": copies} if copies else {})
+        pools = "xy" if pool == EACH_POOL else pool
+        return [entry | {"nodeSelector": {"pool": one}} for one in pools] if pools else [entry]
+
+    def measured_disk(self) -> Disk:
+        used = self.process.node.cache.used_bytes if self.process and self.process.node else 0
+        return Disk(CAPACITY, max(0, int(CAPACITY * FREE[self.disk]) - used))
+
+    async def start(self, cache_size: str = "1MiB") -> None:
+        if self.process is not None:
+            return
+        process, is_ready = Process(self), asyncio.Event()
+        settings = _settings(self.name, self.folder, self.pool, cache_size, has_credential=self.has_credential)
+
+        async def run() -> None:
+            async with running(settings, {}, self._application, inherited=None, handover=_NO_HANDOVER) as process.node:
+                is_ready.set()
+                await process.stopping.wait()
+
+        self.process, self._run = process, process.start(run())
+        self._run.add_done_callback(lambda _: is_ready.set())
+        await is_ready.wait()
+        if self._run.done():
+            self._run.result()
+
+    async def stop(self, *, is_killed: bool) -> None:
+        """A killed process can neither write nor send anything while its tasks end."""
+        if (process := self.process) is not None:
+            self.process, process.is_killed = None, is_killed
+            process.stopping.set()
+            await self._run
+            await process.end()
+
+    def wipe(self) -> None:
+        shutil.rmtree(self.layout.root, ignore_errors=True)
+        self.containerd.remove_images()
+        self.disk = "roomy"
+
+    def _application(self, node: Any) -> Any:
+        """FastAPI needs longer to build its routes than a whole history takes."""
+        app = _APPLICATIONS[self.name] = _APPLICATIONS.get(self.name) or application(node)
+        app.state.node = node
+        return app
+
+    # What is on the disk
+
+    def parts_of(self, version: Version) -> dict[str, bytes]:
+        return version.by_platform[self.architecture]
+
+    def data_file(self, key: str) -> Path:
+        """A file of a gated model has another place."""
+        public, private = _data_files(self.layout.root, key)
+        return private if private is not None and not public.exists() else public
+
+    def has(self, image: Version) -> bool:
+        """Whether the cache has all the right bytes, and the descriptions without which a start drops them."""
+        files = {self.data_file(key): data for key, data in self.parts_of(image).items()}
+        try:
+            return all(
+                one.read_bytes() == data and one.with_name("meta.json").stat().st_size for one, data in files.items()
+            )
+        except FileNotFoundError:
+            return False
+
+    def kept_versions(self) -> set[str]:
+        """Those that a restart would find, unless the node has given them up and a full disk has not taken that."""
+        try:
+            saved = _versions_in(read_whole(self.layout.kept))
+        except (OSError, ValueError):
+            return set()
+        cache = self.process.node.cache if self.process and self.process.node else ()
+        evictable = {entry.meta.content_id for entry in cache if not cache.is_kept(entry)}
+        return {version for version, parts in saved if evictable.isdisjoint(parts)}
+
+
+@lru_cache(64)
+def _versions_in(kept: str) -> list[tuple[str, set[str]]]:
+    """With their parts. The version of a model is none of them."""
+    return [(held["version"], set(held["parts"])) for held in json.loads(kept).values()]
+
+
+@cache
+def _data_files(root: Path, key: str) -> tuple[Path, Path | None]:
+    layout, digest = Layout(root), Digest.if_valid(key)
+    private = digest and layout.content(ContentKey.of_private(digest, HUB_HOST)) / "data"
+    return layout.content(ContentKey(key)) / "data", private
+
+
+@cache
+def _settings(name: str, folder: Path, pool: str, cache_size: str, *, has_credential: bool) -> Settings:
+    given = {
+        "node_name": name,
+        "node_label": [f"pool={pool}"],
+        "insecure_peers": True,
+        "membership": "static",
+        "advertise_host": "127.0.0.1",
+        "peer_addr": "127.0.0.1:5001",
+        "gossip_addr": "127.0.0.1:5002",
+        "cache_dir": str(folder / "cache"),
+        "cache_size": cache_size,
+        "chunk_size": f"{CHUNK_BYTES}B",
+        "hub": [f"hf={HUB_URL}"],
+        "upstream_allow": [FILES_URL.removeprefix("https://")],
+        "registry": [f"{HOST}=https://{HOST}"],
+        "containerd_socket": str(folder / "none"),
+        "containerd_config": str(folder / "none"),
+        "containerd_content_dir": str(folder / "containerd"),
+        "keep_file": str(folder / "keep.yaml"),
+        **dict.fromkeys(("tag_ttl", "consent_ttl"), f"{TTL_SECONDS}s"),
+        **dict.fromkeys(("keep_interval", "keep_grace"), f"{INTERVAL_SECONDS}s"),
+    }
+    return load_settings(given | ({"registry_auth": str(folder / "auth.json")} if has_credential else {}), {})

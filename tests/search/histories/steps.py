@@ -1,0 +1,270 @@
+"""Generates histories from seeds, and shrinks them. `World` has a method for each kind of step."""
+
+import random
+from collections.abc import Callable, Iterable, Iterator
+from dataclasses import dataclass, replace
+from itertools import accumulate
+
+from tests.search.histories.machine import EACH_POOL
+from tests.search.histories.upstream import LOGINS_FAIL, ROBOT, TOKEN
+from tests.search.histories.versions import FILE, IMAGES, INDEXES, MODEL, PRIVATE, PUBLIC, TAGS, repository_of
+
+ALL, HOLDER = "all", "holder"
+"""In place of a node: the step is taken at all nodes, or at the first one that keeps something then."""
+
+FORMER = "former "
+"""In front of a person's name: a client that still has the secret from before the last change."""
+
+
+@dataclass(frozen=True)
+class Step:
+    """The next step begins `seconds` after this one has begun. A client's requests continue meanwhile."""
+
+    kind: str
+    arguments: tuple[object, ...] = ()
+    seconds: float = 0.0
+
+    def __str__(self) -> str:
+        return f"{self.kind}({', '.join(map(repr, self.arguments))}), then {self.seconds:g} s"
+
+
+@dataclass(frozen=True)
+class History:
+    """`pools` has the label of each node, and `with_credential` the nodes that have one.
+
+    With two platforms, the pool y has arm64. Small caches, with which nodes first start, can keep one version.
+    """
+
+    seed: int
+    refusal: int
+    pools: dict[str, str]
+    with_credential: str
+    steps: tuple[Step, ...]
+    has_two_platforms: bool = False
+    has_small_tables: bool = False
+    has_tokens: bool = False
+    has_small_caches: bool = False
+
+    def architecture(self, node: str) -> str:
+        return "arm64" if self.has_two_platforms and self.pools[node] == "y" else "amd64"
+
+    @property
+    def words(self) -> set[object]:
+        """The kinds and arguments of its steps, and its `variations`."""
+        return {word for step in self.steps for word in (step.kind, *step.arguments)}.union(self.variations)
+
+    @property
+    def variations(self) -> list[str]:
+        has = {
+            "two platforms": self.has_two_platforms,
+            "small tables": self.has_small_tables,
+            "tokens": self.has_tokens,
+            "small caches": self.has_small_caches,
+        }
+        return [name for name in has if has[name]]
+
+    def __str__(self) -> str:
+        setup = f"pools {self.pools}, a credential on {list(self.with_credential)}, refusals with {self.refusal}"
+        setup = ", ".join([setup, *self.variations])
+        return "\n    ".join([f"seed {self.seed}: {setup}", *map(str, self.steps)])
+
+
+class _Choices:
+    """Each history prefers one tag, node and user. So its steps meet more often."""
+
+    def __init__(self, rng: random.Random, nodes: str, *, is_about_keeping: bool) -> None:
+        self.rng, self.nodes = rng, nodes
+        often = (*INDEXES, FILE, MODEL, *IMAGES[:2]) if is_about_keeping else IMAGES[1:] * 2
+        self.tag = self._mostly(*TAGS, *often)
+        self.user = self._mostly("alice", "bob")
+        self.client_node = self._mostly(*nodes, *nodes[2:] * 3)  # The last ones have no credential.
+        self.node = self._mostly(HOLDER, HOLDER, HOLDER, *nodes) if is_about_keeping else self.client_node
+
+    def _mostly(self, *values: object) -> Callable[[], object]:
+        favourite = self.rng.choice(values)
+        return lambda: favourite if self.rng.random() < 0.8 else self.rng.choice(values)
+
+    def some(self) -> object:
+        return ALL if self.rng.random() < 0.3 else self.node()
+
+    def where(self) -> str:
+        """The nodes whose list changes. Kubelets update it up to a minute apart."""
+        return ALL if self.rng.random() < 0.8 else self.rng.choice(self.nodes)
+
+    def client(self) -> Step:
+        user = self.user() if self.rng.random() < 0.8 else self.rng.choice((None, "eve", FORMER + self.user()))
+        return Step(self.rng.choice(("pull", "read")), (self.client_node(), user, self.tag()), 0.5)
+
+    def entry(self, where: str) -> Step:
+        pool, copies = (
+            self.rng.choice((None, None, None, "x", "y", "z", EACH_POOL, EACH_POOL)),
+            self.rng.choice((None, None, 1, 1, 1, 2)),
+        )
+        return Step("list", (where, self.tag(), pool, copies), 6)
+
+    def kinds(self) -> list[tuple[int, int, list[Step]]]:
+        """A step, or a few that are not far apart, with their weights in histories about consent and about keeping."""
+        one, node, tag, user = self.rng.choice, self.node(), self.tag(), self.user()
+        away, back = Step(one(("stop", "kill")), (node,)), Step("start", (ALL, one(("1MiB",) * 5 + ("4KiB", "20KiB"))))
+        outage = Step("outage", (one(("refuses connections", "drops packets", "502", "429")),), 2)
+        fill = Step("fill", (self.some(), one(("below the reserve", "full"))), 3)
+        wait = Step("wait", (one(self.nodes), tag))
+        public = PUBLIC if repository_of(tag) == PRIVATE else repository_of(tag)
+        delete, back_up = Step("delete", (tag,), 4), Step("outage", (None,), 5)
+        return [
+            (3, 1, [self.client()]),
+            (1, 2, [Step("push", (tag,))]),
+            (2, 2, [Step("delete", (tag,))]),
+            (1, 1, [Step("make_private", (public,), 2), self.client(), Step("make_public", (public,))]),
+            (6, 1, [Step("revoke", (one((user, user, user, ROBOT)),), 3), self.client()]),
+            (3, 0, [again := self.client(), Step("revoke", (again.arguments[1] or user,), 3), again]),
+            (3, 1, [Step("renew_secret", (user, one(("password", TOKEN))), 2), self.client()]),
+            (1, 0, [Step("grant", (one((user, ROBOT)),))]),
+            (2, 1, [outage, self.client(), Step("outage", (None,))]),
+            (1, 1, [Step("pull_past", (self.client_node(), user, tag))]),
+            (1, 1, [Step("remove_images", (self.some(),))]),
+            (1, 3, [self.entry(self.where()), wait]),
+            (0, 2, [Step("list", (one(self.nodes), new := one(TAGS), None, None), 6), Step("wait", (ALL, new))]),
+            (0, 2, [Step("list", (ALL, tag, None, None), 4), Step("delete", (tag,)), self.entry(ALL)]),
+            (0, 1, [Step("unlist", (self.where(), tag))]),
+            (0, 2, [Step("typo", (self.where(),))]),
+            (0, 1, [Step("relabel", (node, one("xy")))]),
+            (2, 3, [away, back]),
+            (0, 2, [replace(away, seconds=9), Step("push", (tag,), 4), Step("delete", (tag,)), back]),
+            (1, 1, [Step("replace", (node,))]),
+            (1, 2, [Step("cut_off", (node,)), Step("reconnect", (ALL,))]),
+            (2, 4, [fill, Step("free", (ALL,))]),
+            (2, 1, [Step("damage", (self.some(), "consent", tag))]),
+            (2, 0, [outage, Step("damage", (ALL, "consent", tag)), Step("read", (self.client_node(), None, tag), 0.5)]),
+            (1, 2, [Step("damage", (node, one(("bytes", "length", "description", "kept")), tag))]),
+            (0, 1, [Step("purge", (node, tag))]),
+            (1, 1, [Step("suspend")]),
+            (1, 3, [Step("try_ready")]),  # Unlike the tries in copies of the world, its outage has consequences.
+            (0, 3, [Step("push_and_fail", (tag,)), Step("try_ready"), back_up]),
+            (0, 2, [Step("push", (tag,), 1.5), Step("look_up", (node, tag), 0.05), outage, Step("try_ready"), back_up]),
+            (1, 3, [Step("lose", (tag, one(("manifests", "blobs")))), fill, Step("free", (ALL,))]),
+            (1, 3, [Step("renew_password", (), 5)]),
+            (0, 2, [delete, Step("renew_password", (), 5)]),
+            (1, 2, [Step("outage", (LOGINS_FAIL,), 5), self.client(), back_up]),
+            (0, 2, [delete, Step("outage", (LOGINS_FAIL,), 18), back_up]),
+            (0, 3, [delete, fill, Step("pin", (tag,), 6), Step("free", (ALL,))]),
+            (0, 2, [Step("empty_list", (self.where(),), 4), Step("restore_list", (ALL,), 4)]),
+            (1, 3, [Step("read_others", (ALL,))]),
+            (1, 1, [Step("pull_with_many_tokens", (node, user, tag))]),
+            (1, 0, [Step("revoke", (user,), 3), self.client(), Step("guess_tokens", (node, tag))]),
+            (0, 1, self._closing_before_an_outage()),
+            (0, 1, self._move_to_another_pool()),
+            (0, 2, self._edit_after_deletion()),
+            (2, 0, self._refusal_of_a_token()),
+            (2, 0, self._closing_of_the_file()),
+        ]
+
+    def failing_update(self) -> list[Step]:
+        """For small caches, in which the old version must make room first."""
+        tag = self.rng.choice((FILE, MODEL, *INDEXES))
+        entry = Step("list", (ALL, tag, None, self.rng.choice((None, 1))), 9)
+        return [entry, Step("push_and_fail", (tag,)), Step("outage", (None,), 5)]
+
+    def _edit_after_deletion(self) -> list[Step]:
+        tag = self.rng.choice(INDEXES)
+        edit = self.rng.choice((Step("pin", (tag,), 8), Step("list", (ALL, tag, "y", 1), 9)))
+        pressure = Step("fill", (ALL, "below the reserve"), 3)
+        return [Step("list", (ALL, tag, "x", 1), 9), Step("delete", (tag,), 5), edit, pressure, Step("free", (ALL,))]
+
+    def _move_to_another_pool(self) -> list[Step]:
+        tag = self.rng.choice(INDEXES)
+        pool = self.rng.choice("xy")
+        return [
+            Step("list", (ALL, tag, EACH_POOL, 1), 9),
+            Step("delete", (tag,), 5),
+            Step("list", (ALL, tag, pool, 1), 9),
+        ]
+
+    def _closing_before_an_outage(self) -> list[Step]:
+        tag = self.rng.choice((FILE, MODEL, MODEL))
+        closed = Step("make_private", (repository_of(tag),), 2)
+        pull = Step("pull", (self.client_node(), None, tag), 0.5)
+        return [
+            Step("list", (ALL, tag, None, None), 6),
+            closed,
+            pull,
+            Step("outage", ("502",), 18),
+            Step("outage", (None,)),
+        ]
+
+    def _refusal_of_a_token(self) -> list[Step]:
+        client = self.client_node(), self.user(), MODEL
+        gated, revoked = Step("make_private", (repository_of(MODEL),)), Step("revoke", (client[1],), 2)
+        return [gated, Step("pull", client, 2), revoked, Step(self.rng.choice(("read", "read", "pull")), client, 3)]
+
+    def _closing_of_the_file(self) -> list[Step]:
+        node = self.client_node()
+        pull, closed = Step("pull", (node, None, FILE), 2), Step("make_private", (repository_of(FILE),))
+        others = Step("pull", (ALL, None, FILE), 2)
+        return [others, closed, Step("fill", (node, "full")), pull, Step("kill", (node,))]
+
+
+def generated(seed: int) -> History:
+    """The history of a seed."""
+    rng = random.Random(seed)
+    nodes, is_about_keeping = "abcd"[: rng.choice((3, 3, 4))], rng.random() < 0.6
+    choices = _Choices(rng, nodes, is_about_keeping=is_about_keeping)
+    chances = [
+        (0.5 if is_about_keeping else 1.0, 0.0, choices.client()),
+        (0.95 if is_about_keeping else 0.4, 0.1, choices.entry(ALL)),
+        (0.6 if is_about_keeping else 0.0, rng.uniform(0, 0.1) if rng.random() < 0.3 else rng.uniform(0, 3), Step("delete", (choices.tag(),))),
+    ]  # fmt: skip
+    placed = [(place, step) for chance, place, step in chances if rng.random() < chance]
+    if (tag := choices.tag()) in (FILE, MODEL) and not is_about_keeping and rng.random() < 0.7:
+        placed.append((-1.0, Step("make_private", (repository_of(tag),))))
+    for place in range(1, rng.randint(3, 8)):
+        kinds = choices.kinds()
+        [(*_, steps)] = rng.choices(kinds, [kind[is_about_keeping] for kind in kinds])
+        placed += zip(accumulate((rng.uniform(0, 1.5) for _ in steps), initial=place), steps, strict=False)
+    timed = [
+        step if step.seconds and rng.random() < 0.8 else replace(step, seconds=rng.choice((0, 0.05, 0.5, 2, 2, 5)))
+        for _, step in sorted(placed, key=lambda one: one[0])
+    ]
+    pools = {name: rng.choice("xy") for name in nodes}
+    with_credential = rng.choice(("a", "ab", nodes) if is_about_keeping else ("", "a", "ab"))
+    has_two_platforms = rng.random() < 0.4
+    has_small_tables = rng.random() < 0.4
+    steps = [step for step in timed if not (has_two_platforms and step.kind == "relabel")]
+    refusal = rng.choice((401, 404))
+    has_tokens = rng.random() < 0.3
+    has_small_caches = is_about_keeping and rng.random() < 0.1
+    if has_small_caches and rng.random() < 0.5:
+        steps = choices.failing_update() + steps
+    return History(
+        seed,
+        refusal,
+        pools,
+        with_credential,
+        tuple(steps),
+        has_two_platforms=has_two_platforms,
+        has_small_tables=has_small_tables,
+        has_tokens=has_tokens,
+        has_small_caches=has_small_caches,
+    )
+
+
+def seeds_with(words: set[str], seeds: Iterable[int]) -> Iterator[int]:
+    """The seeds whose histories have all of these `History.words`."""
+    return (seed for seed in seeds if words <= generated(seed).words)
+
+
+def shrunk(history: History, fails: Callable[[History], bool]) -> History:
+    """A history that still fails, but not if another step is left out."""
+
+    def shorter() -> Iterator[History]:
+        steps = history.steps
+        for place in reversed(range(len(steps))):
+            yield replace(history, steps=steps[:place] + steps[place + 1 :])
+        for place in range(1, len(steps)):
+            if steps[place].seconds:
+                longer = replace(steps[place - 1], seconds=steps[place - 1].seconds + steps[place].seconds)
+                yield replace(history, steps=(*steps[: place - 1], longer, *steps[place + 1 :]))
+
+    while (smaller := next(filter(fails, shorter()), None)) is not None:
+        history = smaller
+    return history

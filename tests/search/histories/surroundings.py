@@ -1,0 +1,321 @@
+"""Replaces what is around a node: sockets, gossip, containerd's API and the disk's free space.
+
+All else is the product's own code, from the routes for clients to the protocol between nodes and the cache's files.
+"""
+
+import asyncio
+import errno
+import os
+import pkgutil
+import time
+from collections import Counter
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping
+from contextlib import ExitStack, asynccontextmanager, contextmanager, nullcontext
+from functools import lru_cache, partial
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+from unittest.mock import patch
+from urllib.parse import unquote
+
+from app import assembly
+from app.cache.table import NameTable
+from app.consent.records import Records, Refusals
+from app.content.manifest_document import Platform
+from app.errors import SourceUnavailable, UpstreamDown
+from app.http1 import Headers
+from app.server.messages import SLICE, BodyBrokenOff
+from app.swarm.policy.delays import Delays
+from app.upstream.messages import Answer, Hop
+from app.upstream.retry import RetryPolicy
+from app.upstream.transport.async_client import ControlClient, StreamedAnswer
+from peerd_gossip import Member, MemberState
+from tests.search.histories.loop import PROCESS, blocking
+from tests.search.histories.machine import Machine, Process
+from tests.search.histories.upstream import Reply
+
+PEER_SECONDS, REGISTRY_SECONDS = 0.002, 0.03
+GOSSIP_SECONDS, DETECTION_SECONDS = 0.7, 4.0
+
+SMALL_GRANTS_MAX = 8
+SMALL_REFUSALS_MAX = 16
+
+
+async def serve(
+    process: Process | None, listener: str, method: str, target: str, headers: Mapping[str, str], body: bytes = b""
+) -> Reply:
+    """A node's response. Raises ConnectionError if it is not complete."""
+    if process is None or (app := process.listeners.get(listener)) is None:
+        raise ConnectionRefusedError
+    path, _, query = target.partition("?")
+    scope = {"type": "http", "scheme": "http", "http_version": "1.1", "root_path": "", "method": method}
+    scope |= {"path": unquote(path), "raw_path": path.encode(), "query_string": query.encode()}
+    scope |= {"headers": [(name.lower().encode(), value.encode()) for name, value in headers.items()]}
+    reply, messages = Reply(0), [{"type": "http.request", "body": body}]
+
+    async def receive() -> Any:
+        return messages.pop() if messages else await asyncio.Future()
+
+    async def send(message: Any) -> None:
+        if message["type"] == "http.response.start":
+            reply.status, reply.headers = message["status"], Headers(message["headers"])
+        elif message["type"] == SLICE:
+            try:
+                reply.body += message["slice"].read()
+            except OSError as error:
+                raise BodyBrokenOff(str(error)) from error
+            message["sent"](message["slice"].count)
+        else:
+            reply.body += message.get("body", b"")
+
+    await asyncio.wait([responding := process.start(app(scope, receive, send))])
+    if responding.cancelled() or isinstance(responding.exception(), BodyBrokenOff):
+        raise ConnectionResetError
+    responding.result()
+    return reply
+
+
+class _Response:
+    """As `app.http1.Response`."""
+
+    def __init__(self, reply: Reply) -> None:
+        self.status, self.headers, self._body = reply.status, reply.headers, reply.body
+
+    length = property(lambda self: len(self._body))
+    is_over = property(lambda self: not self._body)
+
+    def pending_bytes(self) -> int:
+        return 0
+
+    def read(self, size_max: int | None) -> bytes:
+        piece = self._body[:size_max]
+        self._body = self._body[len(piece) :]
+        return piece
+
+    def copy_to(self, write: Callable[[memoryview], None], size_max: int | None = None, **_: float) -> None:
+        if piece := self.read(size_max):
+            write(memoryview(piece))
+
+
+# Between nodes
+
+
+def _is_reachable(process: Process, machine: Machine) -> bool:
+    return not (process.is_killed or process.machine.is_cut_off or machine.is_cut_off)
+
+
+async def _time_out(seconds: float) -> None:
+    await asyncio.sleep(seconds)
+    raise TimeoutError("timed out")
+
+
+def _connect(member: Member, _tls: None, _delays: Delays, seconds: float) -> Any:
+    machine = PROCESS.get().machine.world.machines[member.name]
+
+    async def connect() -> None:
+        if not _is_reachable(PROCESS.get(), machine):
+            await _time_out(seconds)
+        if machine.process is None:
+            raise ConnectionRefusedError
+
+    blocking(connect)
+    return SimpleNamespace(machine=machine, is_reusable=False, close=bool, interrupt=bool)
+
+
+def _ask(connection: Any, *request: Any, silence_seconds: float, until: float) -> _Response:
+    async def exchange() -> Reply:
+        method, target, headers, body = request
+        async with asyncio.timeout(silence_seconds):
+            await asyncio.sleep(PEER_SECONDS)
+            reply = await serve(connection.machine.process, "--peer-addr", method, target, headers, body or b"")
+            await asyncio.sleep(PEER_SECONDS if _is_reachable(PROCESS.get(), connection.machine) else silence_seconds)
+            return reply
+
+    return _Response(blocking(exchange))
+
+
+class Gossip:
+    """Keys reach the other nodes with a delay, and it takes longer until they notice that a node has gone."""
+
+    def __init__(self, process: Process) -> None:
+        self.me = Member(process.machine.name, int(time.time() * 1000), "127.0.0.1:5001", "127.0.0.1:5002")
+        self.process = process
+        self.keys: frozenset[int] = frozenset()
+        self.known: dict[str, tuple[Member, frozenset[int], float]] = {}
+
+    def advertise(self, keys: Iterable[int]) -> None:
+        self.keys = self.keys.union(keys)
+
+    def withdraw(self, keys: Iterable[int]) -> None:
+        self.keys = self.keys.difference(keys)
+
+    def holders(self, key: int) -> list[Member]:
+        return [member for member, keys, _ in self.known.values() if key in keys]
+
+    def members(self) -> list[tuple[Member, MemberState]]:
+        return [(member, MemberState.ALIVE) for member in (self.me, *(one[0] for one in self.known.values()))]
+
+    def member(self, name: str) -> Member | None:
+        return next((member for member, _ in self.members() if member.name == name), None)
+
+    def statistics(self) -> Any:
+        return SimpleNamespace(members=Counter(state for _, state in self.members()), missing=0)
+
+
+async def spread(running: list[Gossip]) -> None:
+    """Gossip between these nodes, forever."""
+    while True:
+        sent = [(one, one.keys) for one in running]
+        await asyncio.sleep(GOSSIP_SECONDS / 2)
+        now = time.monotonic()
+        for receiver in running:
+            for sender, keys in sent:
+                is_other = sender.me.name != receiver.me.name and sender in running
+                if is_other and _is_reachable(sender.process, receiver.process.machine):
+                    receiver.known[sender.me.name] = sender.me, keys, now
+            receiver.known = {name: one for name, one in receiver.known.items() if now - one[2] < DETECTION_SECONDS}
+
+
+@asynccontextmanager
+async def _joined(*_: object) -> AsyncIterator[Gossip]:
+    process = PROCESS.get()
+    running = process.machine.world.gossips
+    running.append(gossip := Gossip(process))
+    try:
+        yield gossip
+    finally:
+        running.remove(gossip)
+        for other in running:
+            if _is_reachable(process, other.process.machine):
+                other.known.pop(gossip.me.name, None)
+
+
+@asynccontextmanager
+async def _serving(option: str, _socket: object, app: Any, **_: object) -> AsyncIterator[Any]:
+    listeners = PROCESS.get().listeners
+    listeners[option] = app
+    yield SimpleNamespace(close=lambda: listeners.pop(option))
+
+
+# To upstreams
+
+
+class _RegistryClient(ControlClient):
+    """Stands in for `ByteConnections` too."""
+
+    def __init__(self, *_: object, **__: object) -> None:
+        pass
+
+    async def send(self, method: str, hop: Hop, *, headers: Mapping[str, str], on_connected=None, **_: Any) -> Answer:
+        process = PROCESS.get()
+        upstream = process.machine.world.upstream
+        await asyncio.sleep(3.0 if upstream.outage == "drops packets" else REGISTRY_SECONDS)
+        if process.is_killed or upstream.outage in ("refuses connections", "drops packets"):
+            raise UpstreamDown("the registry cannot be reached")
+        if on_connected is not None:
+            on_connected()
+        is_download = method == "GET" and headers.get("Range") != "bytes=0-0"
+        reply = upstream.answer(str(hop.url), hop.authorization, process.machine.name, is_download=is_download)
+        if reply.status == 200 and "Range" in headers:
+            first, last = map(int, headers["Range"].removeprefix("bytes=").split("-"))
+            last = min(last, len(reply.body) - 1)
+            reply.headers["Content-Range"] = f"bytes {first}-{last}/{len(reply.body)}"
+            reply.status, reply.body = 206, reply.body[first : last + 1]
+        reply.headers["Content-Length"] = str(len(reply.body))
+        await asyncio.sleep(REGISTRY_SECONDS)
+        fields = Headers((name.encode(), value.encode()) for name, value in reply.headers.items())
+        return Answer(reply.status, fields, b"" if method == "HEAD" else reply.body)
+
+    @asynccontextmanager
+    async def stream(self, method: str, hop: Hop, *, headers: Mapping[str, str], **_: object) -> AsyncIterator[Any]:
+        async def pieces() -> AsyncIterator[bytes]:
+            yield answer.body
+
+        answer = await self.send(method, hop, headers=headers)
+        yield StreamedAnswer(answer.status, answer.headers, pieces())
+
+    async def exchange(self, hop: Hop, headers: Mapping[str, str], receive: Any, **_: object) -> Answer:
+        answer = await self.send("GET", hop, headers=headers)
+        if answer.status in (200, 206):
+            receive(answer, _Response(Reply(answer.status, answer.headers, answer.body)))
+        return answer
+
+
+def _take_turn(transfer: Any) -> None:
+    """In place of a thread that waits for the event loop between two chunks. A pause ends the response."""
+    transfer._may_go_on.clear()
+    transfer._turn()
+    if not (transfer._is_stopped or transfer._may_go_on.is_set()):
+        raise SourceUnavailable("the connection was closed during a pause")
+
+
+# The disk
+
+
+def _unless_full(write: Callable[..., Any]) -> Callable[..., Any]:
+    """A full disk has no blocks for data. Files can still be created, renamed and deleted."""
+
+    def refusing(file: int | Path, *arguments: Any, **options: Any) -> Any:
+        process = PROCESS.get()
+        is_full = process is not None and (process.is_killed or process.machine.disk == "full")
+        if is_full and (isinstance(file, Path) or not os.readlink(f"/proc/self/fd/{file}").startswith("/memfd:")):
+            raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+        return write(file, *arguments, **options)
+
+    return refusing
+
+
+@contextmanager
+def small_tables() -> Iterator[None]:
+    """Let a few steps displace as much from a node's tables as a year does."""
+    with (
+        patch.dict(NameTable.__init__.__kwdefaults__, limit=6),  # One model has five.
+        patch.dict(Records.__init__.__kwdefaults__, limit=3),
+        patch.object(Refusals.__init__, "__defaults__", (SMALL_REFUSALS_MAX,)),
+        patch("app.consent.rule.GRANTS_MAX", SMALL_GRANTS_MAX),
+        patch("app.consent.ledger.GRANTS_MAX", SMALL_GRANTS_MAX),
+    ):
+        yield
+
+
+_PURE_FUNCTIONS = (
+    "app.cache.layout.Layout.consent",
+    "app.cache.layout.Layout.name",
+    "app.content.signatures._without",
+    "app.keeping.kept_list.parse_list",
+    "app.upstream.auth.credentials._parsed",
+)
+"""All histories call these with the same few arguments, so their results are remembered."""
+
+
+@contextmanager
+def replaced_surroundings() -> Iterator[None]:
+    socket = SimpleNamespace(getsockname=lambda: ("127.0.0.1", 5001))
+    replacements = {
+        "app.assembly.listening": lambda *_: nullcontext({"peer": socket, "http": socket}),
+        "app.server.build.serve_clients": _serving,
+        "app.server.build.serve_peers": _serving,
+        "app.assembly.joined": _joined,
+        "app.swarm.client.peer_client._connect": _connect,
+        "app.swarm.client.peer_client.ask": _ask,
+        "app.fetching.runs._RunTransfer._wait_for_turn": _take_turn,
+        "app.upstream.source.RetryPolicy": partial(RetryPolicy, rng=assembly._RANDOM),
+        "app.upstream.source.Trust": lambda *_: None,
+        "app.upstream.source.ControlClient": _RegistryClient,
+        "app.upstream.source.ByteConnections": _RegistryClient,
+        "app.containerd.store.content_store.ContainerdApi": lambda *_: PROCESS.get().machine.containerd,
+        "app.keeping.unpacking.Snapshots": lambda *_: PROCESS.get().machine.containerd,
+        "app.cache.layout.Layout.disk": lambda _layout: PROCESS.get().machine.measured_disk(),
+        "app.content.manifest_document.Platform.here": lambda: Platform("linux", PROCESS.get().machine.architecture),
+        "pathlib.Path.write_text": _unless_full(Path.write_text),
+        "os.pwrite": _unless_full(os.pwrite),
+        # These only take time.
+        "app.assembly.History": lambda *_: (),
+        "app.reading.fingerprints.ITERATIONS": 1,
+        "app.cache.disk_watch.gc": SimpleNamespace(collect=bool),
+    }
+    replacements |= {name: lru_cache(4096)(pkgutil.resolve_name(name)) for name in _PURE_FUNCTIONS}
+    with ExitStack() as stack:
+        for target, replacement in replacements.items():
+            stack.enter_context(patch(target, replacement))
+        yield

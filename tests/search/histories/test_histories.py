@@ -1,0 +1,73 @@
+"""A fixed set of generated histories. They run in another process, because they replace its clocks."""
+
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.search.histories.examples import EXAMPLES
+from tests.search.histories.faults import FAULTS
+from tests.search.histories.steps import generated, shrunk
+
+ROOT = Path(__file__).parents[3]
+
+FOUND_BY = {
+    "access-belongs-to-a-password": "password-is-renewed",
+    "passing-401-is-for-ever": "logins-fail-after-a-deletion",
+    "newest-name-wins": "tag-moves-before-an-outage",
+    "old-version-does-not-return": "only-one-version-fits",
+    "first-manifest-stands-for-all": "cleanup-leaves-the-index",
+    "any-platform-is-a-copy": "copy-moves-to-another-platform",
+    "kept-names-are-trimmed": "other-names-fill-the-tables",
+    "edit-is-a-removal": "entry-gets-its-digest",
+    "empty-file-is-a-list": "list-is-empty-for-a-moment",
+    "refusal-covers-one-url": "token-is-refused-at-another-endpoint",
+    "closing-needs-a-record": "file-is-closed-on-a-full-disk",
+    "manifest-needs-the-disk": "pod-starts-on-a-full-disk",
+    "closed-model-is-ready": "model-is-closed-before-an-outage",
+    "only-holders-name-a-tag": "image-is-listed-after-its-deletion",
+}
+"""For some faults, the example that shows them."""
+
+
+def play(*options: str) -> subprocess.CompletedProcess[str]:
+    command = [sys.executable, "-m", "tests.search.histories", "--seed", "1", "--jobs", "1", *options]
+    return subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(900)
+def test_rules_hold_after_each_step() -> None:
+    ran = play("--count", "30")
+    assert ran.returncode == 0, ran.stdout + ran.stderr
+    assert ran.stdout.startswith("30 histories")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("fault", FOUND_BY)
+def test_old_fault_is_found(fault: str) -> None:
+    """`make histories-with-faults` tries all faults, with generated histories."""
+    ran = play("--example", FOUND_BY[fault], "--no-shrinking", "--fault", fault)
+    assert (ran.returncode, ran.stdout[:7]) == (1, f"rule {FAULTS[fault].rule}:"), ran.stdout + ran.stderr
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(900)
+def test_histories_that_once_failed() -> None:
+    ran = play(*(f"--example={name}" for name in EXAMPLES), "--no-shrinking")
+    assert ran.returncode == 0, ran.stdout + ran.stderr
+    assert ran.stdout.startswith(f"{len(EXAMPLES)} histories")
+
+
+@pytest.mark.parametrize("name", FAULTS)
+def test_old_fault_still_fits_the_code(name: str) -> None:
+    for path, text, _ in FAULTS[name].changes:
+        assert (ROOT / "app" / path).read_text().count(text) == 1
+
+
+def test_history_shrinks_to_the_steps_that_matter() -> None:
+    history = next(one for one in map(generated, range(100)) if len(one.steps) > 10)
+    kinds = {history.steps[2].kind, history.steps[7].kind}
+    short = shrunk(history, lambda one: kinds <= {step.kind for step in one.steps})
+    assert sorted(step.kind for step in short.steps) == sorted(kinds)

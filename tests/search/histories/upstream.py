@@ -1,0 +1,218 @@
+"""The model of the registry, the file server and the hub: what they have, whom they allow, and what they have said."""
+
+import base64
+import hashlib
+import json
+import time
+from dataclasses import dataclass, field
+from urllib.parse import parse_qs, urlsplit
+
+from tests.search.histories.versions import (
+    FILE,
+    FILES_URL,
+    HOST,
+    HUB_URL,
+    MODEL,
+    PRIVATE,
+    Version,
+    digest_of,
+    etag_of,
+    repository_of,
+    version_of,
+)
+
+ROBOT = "robot"
+"""The user of the nodes that have a credential."""
+
+LOGINS_FAIL = "401"
+"""In place of an outage: every credential gets this status, as while a directory of users restarts."""
+
+TOKEN = "token"
+
+_NO_USER = "anonymous"
+
+
+def basic(user: str, password: int = 0) -> str:
+    return "Basic " + base64.b64encode(f"{user}:{user}-{password}".encode()).decode()
+
+
+def login(user: str) -> str:
+    """A client's `Authorization` for the registry. Each secret of a person is a user, and some are tokens."""
+    return bearer(user) if user.endswith(TOKEN) else basic(user)
+
+
+def bearer(user: str) -> str:
+    """A user's token for the hub and the file server. That of a node is its password."""
+    return f"Bearer {user}-0"
+
+
+@dataclass
+class Reply:
+    status: int
+    headers: dict[str, str] = field(default_factory=dict)
+    body: bytes = b""
+
+
+@dataclass(frozen=True)
+class Answered:
+    """A response to a node. `is_allowed` tells a refusal from a 404 for something that is not there."""
+
+    node: str
+    user: str | None
+    repository: str
+    reference: str
+    status: int
+    is_allowed: bool
+    is_download: bool
+    is_by_digest: bool
+    at: float
+
+
+class Upstream:
+    """`refusal` is the registry's status for a credential without the right: 401, or 404 to hide the repository.
+
+    Attributes:
+        has_tokens: whether nodes must exchange a password for a token of the registry.
+        expired: the users whose password or token is no longer valid.
+        lost: the parts that a cleanup has deleted.
+        password: the number of the robot's newest one. The one before is valid too.
+        fails_in_download: whether an outage begins with the next download of a blob or file.
+    """
+
+    def __init__(self, refusal: int, *, has_tokens: bool) -> None:
+        self.has_tokens = has_tokens
+        self.refusal = refusal
+        self.tags: dict[str, Version] = {}
+        self.pushed: dict[str, list[Version]] = {}
+        self.versions: list[Version] = []
+        self.lost: set[str] = set()
+        self.private = {PRIVATE}
+        self.users = {"alice", "bob", ROBOT}
+        self.expired: set[str] = set()
+        self.password = 0
+        self.outage: str | None = None
+        self.fails_in_download = False
+        self.answers: list[Answered] = []
+
+    def push(self, tag: str) -> None:
+        """A new version. The one before remains under its digest or commit."""
+        versions = self.pushed.setdefault(tag, [])
+        versions.append(version_of(tag, len(versions) + 1))
+        self.tags[tag] = versions[-1]
+        self.versions.append(versions[-1])
+
+    def delete(self, tag: str) -> None:
+        """With all its versions, and their blobs unless another image has them."""
+        self.tags.pop(tag, None)
+        self.versions = [one for one in self.versions if one.tag != tag]
+
+    def has(self, version: Version) -> bool:
+        """Whether all of its parts are there."""
+        return version in self.versions and self.lost.isdisjoint(version.parts)
+
+    def current(self, tag: str) -> Version | None:
+        """The version of a tag, if all of its parts are there."""
+        return found if (found := self.tags.get(tag)) is not None and self.has(found) else None
+
+    def answer(
+        self, url: str, authorization: str | None, node: str | None = None, *, is_download: bool = False
+    ) -> Reply:
+        """The response to a node, or to a client that asks directly. A path alone is one of the registry."""
+        path = urlsplit(url).path
+        if is_download and self.fails_in_download and not ("/manifests/" in path or path.startswith("/api/")):
+            self.fails_in_download, self.outage = False, "502"
+        if self.outage not in (None, LOGINS_FAIL):
+            return Reply(429 if self.outage == "429" else 502)
+        needs_token = self.has_tokens and node is not None and path.startswith("/v2/")
+        challenge = {"WWW-Authenticate": f'Bearer realm="https://{HOST}/token"' if needs_token else 'Basic realm="it"'}
+        user, is_logged_in = self._login(authorization)
+        if needs_token and (authorization or "").startswith("Basic"):
+            return Reply(401, challenge)
+        if path == "/token" and is_logged_in:
+            return Reply(200, {}, json.dumps({"token": _password(authorization) or _NO_USER}).encode())
+        if path == "/token":
+            repository, reference, reply = parse_qs(urlsplit(url).query)["scope"][0].split(":")[1], "", Reply(401)
+        elif url.startswith(FILES_URL):
+            repository, reference, reply = self._file(path)
+        elif url.startswith(HUB_URL):
+            repository, reference, reply = self._of_hub(path)
+        else:
+            repository, reference, reply = self._of_registry(path)
+        is_allowed = is_logged_in and (repository not in self.private or user in self.users)
+        if not is_allowed:
+            is_hidden = is_logged_in and user is not None and path.startswith("/v2/")
+            reply = Reply(self.refusal if is_hidden else 401, challenge)
+        if node is not None:
+            about = is_allowed, is_download, "/sha256:" in path
+            said = Answered(node, user, repository, reference, reply.status, *about, time.monotonic())
+            self.answers.append(said)
+        return reply
+
+    def _login(self, authorization: str | None) -> tuple[str | None, bool]:
+        """The user, and whether the login works."""
+        if (password := _password(authorization)) in (None, _NO_USER):
+            return None, True
+        user, number = password.split("-")
+        has_expired = user in self.expired or (user == ROBOT and int(number) < self.password - 1)
+        return user, not (has_expired or self.outage == LOGINS_FAIL)
+
+    def _of_registry(self, path: str) -> tuple[str, str, Reply]:
+        _, _, team, name, _, reference = path.split("/")
+        repository = f"{team}/{name}"
+        tagged = self.tags.get(f"{repository}:{reference}")
+        digest = tagged.id if tagged else reference
+        for one in self.versions:
+            if one.repository == repository and digest in one.parts and digest not in self.lost:
+                media_type = one.media_types.get(digest, "application/octet-stream")
+                headers = {"Content-Type": media_type, "Docker-Content-Digest": digest}
+                return repository, digest, Reply(200, headers, one.parts[digest])
+        return repository, digest, Reply(404)
+
+    def _file(self, path: str) -> tuple[str, str, Reply]:
+        """All other files than the one of FILE are public, and have their path as bytes."""
+        if path != "/data":
+            return "files/other", path, Reply(200, {"ETag": etag_of(path.encode())}, path.encode())
+        if (version := self.tags.get(FILE)) is None:
+            return repository_of(FILE), path, Reply(404)
+        data = version.files["data"]
+        return repository_of(FILE), version.id, Reply(200, {"ETag": etag_of(data)}, data)
+
+    def _of_hub(self, path: str) -> tuple[str, str, Reply]:
+        repository = repository_of(MODEL)
+        service, _, rest = path.partition(f"{repository}/")[2].partition("/")
+        revision, _, file = rest.partition("/")
+        by_commit = (one for one in self.versions if one.id == revision)
+        if (version := self.tags.get(MODEL) if revision in ("", "main") else next(by_commit, None)) is None:
+            return repository, revision, Reply(404, {"X-Error-Code": "RevisionNotFound"})
+        if service == "resolve":
+            data = version.files[file]
+            etag = {"X-Linked-Etag": etag_of(data)} if _is_large(file) else {"ETag": f'"{_git_id(data)}"'}
+            return repository, version.id, Reply(200, {"X-Repo-Commit": version.id, **etag}, data)
+        pages = {
+            "revision": {"id": repository, "sha": version.id},
+            "refs": {"branches": [{"name": "main", "ref": "refs/heads/main", "targetCommit": version.id}]},
+            "tree": [_entry(*one) for one in version.files.items()],
+        }
+        body = json.dumps(pages.get(service, {})).encode()
+        return repository, version.id, Reply(200, {"Content-Type": "application/json"}, body)
+
+
+def _password(authorization: str | None) -> str | None:
+    """A token is the password for which it was given."""
+    if authorization is None:
+        return None
+    scheme, text = authorization.split()
+    return base64.b64decode(text).decode().partition(":")[2] if scheme == "Basic" else text
+
+
+def _is_large(path: str) -> bool:
+    return path.endswith(".bin")
+
+
+def _git_id(data: bytes) -> str:
+    return hashlib.sha1(b"blob %d\0" % len(data) + data, usedforsecurity=False).hexdigest()
+
+
+def _entry(path: str, data: bytes) -> dict[str, object]:
+    large = {"lfs": {"oid": digest_of(data).removeprefix("sha256:"), "size": len(data)}} if _is_large(path) else {}
+    return {"type": "file", "path": path, "size": len(data), "oid": _git_id(data), **large}
