@@ -40,7 +40,7 @@ demo: $(VENV)/.installed-run  ## Run three nodes on this machine, and show where
 	@echo "Next: \`make demo DEMO=--keep\` keeps the nodes running, each with a web page."
 
 check: lint  ## Run lint and the unit tests, which need no root, no network and no other programs
-	$(PYTEST) -m "not system and not slow" $(TESTS)
+	$(PYTEST) -m "not system and not search" $(TESTS)
 
 test:  ## Run everything that CI runs: lint, the check of generated code and all tests that this machine can run
 	$(MAKE) --jobs --output-sync --no-print-directory test-packages test-go test-conda test-collection lint check-generated

@@ -5,7 +5,6 @@ import gc
 import os
 import signal
 import tempfile
-from collections import Counter
 from collections.abc import Callable, Generator, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
@@ -15,9 +14,8 @@ import pytest
 
 from app.cache import folios
 from app.cache.open_file import OpenFile
+from tests.support import needs, tiers
 from tests.support.blob_store import BlobStore, running_blob_store
-from tests.support.markers import needs_system
-from tests.support.needs import print_skipped
 from tests.support.nodes import Node, running_nodes
 from tests.support.origin import Origin
 from tests.support.program import RUNNING
@@ -133,8 +131,8 @@ def fast_link(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    config.addinivalue_line("markers", "system: needs root, a node or another program, so `make check` omits it")
-    config.addinivalue_line("markers", "slow: takes many seconds, so `make check` omits it")
+    for marker in tiers.MARKERS:
+        config.addinivalue_line("markers", marker)
     config.addinivalue_line("markers", "internet: downloads a model, an image or packages from outside this machine")
     # A script that starts tests in the background makes them and all their children ignore SIGINT.
     signal.signal(signal.SIGINT, signal.default_int_handler)
@@ -156,26 +154,24 @@ def pytest_collection() -> Generator[None, object, object]:
 
 
 def pytest_itemcollected(item: pytest.Function) -> None:
-    """Set the markers that follow from what a test uses."""
     if "real_model" in item.fixturenames:
         item.add_marker("internet")
-    if item.get_closest_marker("internet") or needs_system(item):
-        item.add_marker("system")
 
 
+@pytest.hookimpl(trylast=True)
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Run the long files first. If one of them started last, all other processes would wait for it.
+    tiers.sort(items)
 
-    The longest set their own time-out. Next come those that `make check` omits; among them, files with few tests
-    usually test whole clusters.
-    """
-    tests_of = Counter(item.path for item in items)
 
-    def files_with(*markers: str) -> set[Path]:
-        return {item.path for item in items if any(map(item.get_closest_marker, markers))}
+@pytest.hookimpl(optionalhook=True)
+def pytest_xdist_make_scheduler(config: pytest.Config, log: object) -> tiers.ByTierAndFile | None:
+    return tiers.ByTierAndFile(config, log) if config.getvalue("dist") == "loadfile" else None
 
-    longest, long = files_with("timeout"), files_with("system", "slow")
-    items.sort(key=lambda item: (item.path not in longest, item.path not in long, tests_of[item.path], item.path))
+
+@pytest.hookimpl(wrapper=True, tryfirst=True)
+def pytest_runtest_protocol(item: pytest.Item) -> Generator[None, object, object]:
+    needs.is_unit_test = tiers.tier_of(item) is tiers.Tier.UNIT
+    return (yield)
 
 
 @pytest.hookimpl(wrapper=True)
@@ -190,4 +186,4 @@ def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, pytest.TestR
 def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
     print_tables(terminalreporter)
     print_slowest_files(terminalreporter)
-    print_skipped(terminalreporter)
+    needs.print_skipped(terminalreporter)

@@ -6,10 +6,14 @@ import signal
 import subprocess
 from pathlib import Path
 
+import pytest
+
 from tests.support.forked import EXECUTABLE, forked_peerd
 from tests.support.needs import need_root
 from tests.support.nodes import Node, running_alone
 from tests.support.program import ENDED_WITHIN_SECONDS
+
+pytestmark = pytest.mark.system
 
 
 def proc(node: Node, name: str) -> Path:

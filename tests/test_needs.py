@@ -16,6 +16,8 @@ from tests.support.conda_programs import conda_folder
 from tests.support.go_programs import folder_of
 from tests.support.needs import installed, need_root
 
+pytestmark = pytest.mark.system
+
 @pytest.mark.parametrize("number", [1, 2])
 def test_root(number, monkeypatch):
     monkeypatch.setattr("os.geteuid", lambda: 1000)

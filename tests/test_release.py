@@ -21,6 +21,8 @@ from tests.support.ports import free_port
 from tests.support.registry import Registry, running_registry
 from tests.upstream.conversation import response
 
+pytestmark = pytest.mark.system
+
 ROOT = Path(__file__).parent.parent
 IMAGE, CHART = "team/peerd", "team/charts/peerd"
 MANIFEST = f"/v2/{CHART}/manifests/{__version__}"

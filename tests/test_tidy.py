@@ -68,6 +68,7 @@ def test_tests_import_neither_test_files_nor_benchmarks() -> None:
     assert [path for path in (ROOT / "tests").rglob("*.py") if forbidden.search(path.read_text())] == []
 
 
+@pytest.mark.system
 def test_released_options_still_exist() -> None:
     page = run(installed("git", "git"), "show", f"{RELEASED}:docs/configuration.md")
     if page.returncode != 0:

@@ -12,7 +12,7 @@ import pytest
 from bench.gossip_simulation import SCENARIOS, Cluster
 from tests.support.seeds import SEED
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.search
 
 MEMBERS = int(os.environ.get("PEERD_SIMULATION_MEMBERS") or 100)
 HALVED = {"busy", "churn"}  # their run time grows with the square of the members

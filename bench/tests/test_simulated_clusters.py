@@ -13,7 +13,7 @@ from bench.simulation.network import SimulatedContent
 from bench.simulation.processors import FAST_LINKS, SLOW_LINKS_ON_ONE_MACHINE
 from bench.swarm import AS_IN_CROWDS, SLOWEST_MAX
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.search
 
 SEEDS = [int(seed) for seed in os.environ.get("PEERD_SWARM_SEEDS", "1").split()]
 

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.system
 
 
 def generate(root: Path, *options: str) -> subprocess.CompletedProcess[str]:

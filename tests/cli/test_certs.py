@@ -178,6 +178,7 @@ def test_certificate_expires_no_later_than_its_ca() -> None:
     assert names.get_values_for_type(x509.IPAddress) == [address]
 
 
+@pytest.mark.system
 @pytest.mark.parametrize("minutes", [-10, 0, 10])
 def test_ca_from_a_machine_with_a_fast_clock_is_accepted(minutes: int, tmp_path: Path) -> None:
     """Helm's CA is valid from the current time of Helm's machine. A node's clock is `minutes` ahead of that."""

@@ -49,6 +49,7 @@ def test_images_share_no_layers() -> None:
     assert not {layer.digest for layer in one.blobs} & {layer.digest for layer in other.blobs}
 
 
+@pytest.mark.system
 class TestRegistry:
     def test_counts_the_bytes_of_ranges(self, registry: Registry, image: Image) -> None:
         blob = image.blobs[1]
@@ -139,7 +140,7 @@ def children(pid: int) -> list[int]:
     return [int(word) for word in Path(f"/proc/{pid}/task/{pid}/children").read_text().split()]
 
 
-@pytest.mark.slow
+@pytest.mark.system
 def test_demo_succeeds_and_leaves_no_files(tmp_path: Path) -> None:
     demo = start(log=tmp_path / "log")
     code = demo.wait(120)
@@ -152,7 +153,7 @@ def test_demo_succeeds_and_leaves_no_files(tmp_path: Path) -> None:
     assert [path.name for path in tmp_path.iterdir()] == ["log"]
 
 
-@pytest.mark.slow
+@pytest.mark.system
 @pytest.mark.parametrize("number", [signal.SIGKILL, signal.SIGTERM, signal.SIGINT])
 def test_nodes_end_with_the_demo(number: signal.Signals, tmp_path: Path) -> None:
     log = tmp_path / "log"

@@ -5,7 +5,11 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 from tests.support.needs import installed, need_root
+
+pytestmark = pytest.mark.system
 
 SLOW_IMPORT = "import os, signal, time\nos.kill(1, signal.SIGTERM)\ntime.sleep(5)\nraise SystemExit('still running')\n"
 

@@ -55,6 +55,7 @@ def other_server(response: bytes) -> Iterator[tuple[str, list[bytes]]]:
         yield f"127.0.0.1:{server.server_port}", request_lines
 
 
+@pytest.mark.system
 @pytest.mark.parametrize("words", COMMANDS, ids=lambda words: words[0])
 def test_commands_refuse_a_registry_as_node(words: tuple[str, ...], docker_registry: Registry, peerd: Peerd) -> None:
     error = peerd(*words, "--node", docker_registry.url).error(1)
@@ -87,6 +88,7 @@ def findings(peerd: Peerd, folder: Path, address: str) -> dict[str, dict[str, An
     return {finding["subject"]: finding for finding in json.loads(result.stdout)}
 
 
+@pytest.mark.system
 def test_doctor_distinguishes_node_and_registry(docker_registry: Registry, peerd: Peerd, tmp_path: Path) -> None:
     found = findings(peerd, tmp_path, docker_registry.netloc)
     for subject in ("mirror door", "node"):

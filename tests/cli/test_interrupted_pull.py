@@ -54,6 +54,7 @@ def pull_and_interrupt(folder: Path, started: threading.Event, *words: str) -> i
     return code
 
 
+@pytest.mark.system
 def test_existing_file_is_replaced_only_by_a_complete_one(origin: Origin, peerd: Peerd, tmp_path: Path) -> None:
     output, started = tmp_path / "kept" / "file", threading.Event()
     output.parent.mkdir()
@@ -67,6 +68,7 @@ def test_existing_file_is_replaced_only_by_a_complete_one(origin: Origin, peerd:
     assert [(path, path.read_bytes()) for path in output.parent.iterdir()] == [(output, FILE)]
 
 
+@pytest.mark.system
 def test_interrupted_image_pull_leaves_no_partial_blobs(
     origin: Origin, peerd: Peerd, image: Image, tmp_path: Path
 ) -> None:

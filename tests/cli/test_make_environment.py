@@ -10,7 +10,7 @@ from pathlib import Path
 import pip
 import pytest
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.system
 
 ROOT = Path(__file__).parents[2]
 STAMP = ".venv/.installed-run"

@@ -32,6 +32,7 @@ def node_url(scripted_node) -> str:
     return scripted_node((200, {"Content-Length": "5"}, b"bytes")).url
 
 
+@pytest.mark.system
 def test_json_output_lists_all_parts_of_an_image(peerd: Peerd, registry: Registry, image: Image) -> None:
     result = peerd("pull", *node_option(registry), *AMD64, "--json", "example.local/app:v1")
     assert result.exit_code == 0, result.stderr
@@ -44,12 +45,14 @@ def test_json_output_lists_all_parts_of_an_image(peerd: Peerd, registry: Registr
     assert [registry.requests_for(blob) for blob in image.blobs] == [1] * len(image.blobs), "each is downloaded once"
 
 
+@pytest.mark.system
 def test_output_without_a_terminal_has_one_line_per_blob(peerd: Peerd, registry: Registry, image: Image) -> None:
     lines = peerd("pull", *node_option(registry), *AMD64, "example.local/app:v1").stderr.splitlines()
     assert len(lines) == len(image.blobs) + 3
     assert sum(line.endswith(", verified") for line in lines) == len(image.blobs) + 1
 
 
+@pytest.mark.system
 @pytest.mark.parametrize("platforms", [AMD64, ("--all-platforms",)], ids=["one platform", "all platforms"])
 def test_skopeo_reads_the_oci_layout(
     platforms: tuple[str, ...], peerd: Peerd, registry: Registry, image: Image, tmp_path: Path
@@ -63,6 +66,7 @@ def test_skopeo_reads_the_oci_layout(
     assert not list(layout.rglob("*.partial"))
 
 
+@pytest.mark.system
 def test_existing_layout_is_updated(peerd: Peerd, registry: Registry, image: Image, tmp_path: Path) -> None:
     other = make_image(4096, Platform("linux", "amd64"))
     registry.push("app", "v2", other)
@@ -77,6 +81,7 @@ def test_existing_layout_is_updated(peerd: Peerd, registry: Registry, image: Ima
     assert len(entries) == 2
 
 
+@pytest.mark.system
 def test_folder_with_other_files_is_refused_as_layout(peerd: Peerd, registry: Registry, tmp_path: Path) -> None:
     (tmp_path / "thesis.txt").write_text("years of work")
     error = peerd("pull", *node_option(registry), "--oci-layout", str(tmp_path), "example.local/app:v1").error(1)
@@ -84,6 +89,7 @@ def test_folder_with_other_files_is_refused_as_layout(peerd: Peerd, registry: Re
     assert [path.name for path in tmp_path.iterdir()] == ["thesis.txt"]
 
 
+@pytest.mark.system
 def test_wrong_digest_exits_with_1_and_leaves_no_file(
     peerd: Peerd, registry: Registry, image: Image, tmp_path: Path
 ) -> None:
@@ -98,12 +104,14 @@ def test_wrong_digest_exits_with_1_and_leaves_no_file(
     assert not list((tmp_path / "l").rglob("*.partial"))
 
 
+@pytest.mark.system
 def test_unknown_image_error_has_the_nodes_message(peerd: Peerd, registry: Registry) -> None:
     assert peerd("pull", *node_option(registry), "example.local/ap:v1").error(1) == (
         "peerd pull: example.local/ap:v1 is not available: MANIFEST_UNKNOWN: not found in the demo registry\n"
     )
 
 
+@pytest.mark.system
 def test_image_for_another_platform_is_refused(peerd: Peerd, registry: Registry, image: Image) -> None:
     """This also holds for an image without an index, whose only platform is in its configuration."""
     manifest = str(image.manifest.digest)
@@ -115,6 +123,7 @@ def test_image_for_another_platform_is_refused(peerd: Peerd, registry: Registry,
         assert "linux/amd64" in error
 
 
+@pytest.mark.system
 def test_json_output_contains_the_error(peerd: Peerd, registry: Registry) -> None:
     result = peerd("pull", *node_option(registry), "--json", "example.local/absent:v1")
     assert result.exit_code == 1
@@ -255,6 +264,7 @@ def test_full_disk_on_close_leaves_no_file(tmp_path: Path) -> None:
     assert list(tmp_path.iterdir()) == []
 
 
+@pytest.mark.system
 def test_image_from_a_real_registry_is_unchanged(
     peerd: Peerd, registry: Registry, image: Image, docker_registry: DockerRegistry, tmp_path: Path
 ) -> None:

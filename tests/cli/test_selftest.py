@@ -17,6 +17,7 @@ def option() -> str:
     return f"selftest.test=http://127.0.0.1:{free_port('127.0.0.1')}"
 
 
+@pytest.mark.system
 def test_other_nodes_get_the_file_from_peers(peerd: Peerd, cluster: Cluster, option: str) -> None:
     nodes = cluster(3, "--registry", option)
     run = peerd("selftest", "--node", f"http://{nodes[0].netloc}", "--registry", option)
@@ -33,6 +34,7 @@ def test_other_nodes_get_the_file_from_peers(peerd: Peerd, cluster: Cluster, opt
     assert nodes[0].metric("peerd_received_bytes_total", source="upstream") == 16 << 20
 
 
+@pytest.mark.system
 def test_containerd_that_does_not_use_the_node_is_reported(
     peerd: Peerd, cluster: Cluster, option: str, tmp_path: Path
 ) -> None:
@@ -46,12 +48,14 @@ def test_containerd_that_does_not_use_the_node_is_reported(
     assert "failed   containerd: no answer at" in run.stdout
 
 
+@pytest.mark.system
 def test_single_node_cannot_share(peerd: Peerd, cluster: Cluster, option: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(selftest, "_PEERS_SECONDS_MAX", 0.0)
     (node,) = cluster(1, "--registry", option)
     assert "add another one" in peerd("selftest", "--node", f"http://{node.netloc}", "--registry", option).error(1)
 
 
+@pytest.mark.system
 def test_error_names_the_cause_if_no_node_gets_the_file(peerd: Peerd, cluster: Cluster, option: str) -> None:
     """There is nothing to remove afterwards, which must not hide the cause."""
     nodes = cluster(2)

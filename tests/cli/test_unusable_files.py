@@ -9,6 +9,8 @@ import pytest
 
 from tests.support.forked import forked_peerd
 
+pytestmark = pytest.mark.system
+
 
 def run(*arguments: str) -> subprocess.CompletedProcess[str]:
     command = [forked_peerd(), *arguments]

@@ -15,7 +15,7 @@ from tests.support.needs import installed, need_root
 from tests.support.oci import Image, make_image
 
 # The first run on a machine builds a base image and downloads all packages.
-pytestmark = [pytest.mark.internet, pytest.mark.timeout(1500)]
+pytestmark = [pytest.mark.system, pytest.mark.internet, pytest.mark.timeout(1500)]
 
 MIB = 1 << 20
 LABELS = {"VERSION": "9.8.7", "REVISION": "0123abc", "CREATED": "2031-02-03T04:05:06Z", "SOURCE": "https://src.example"}

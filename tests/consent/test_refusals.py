@@ -14,7 +14,7 @@ from tests.support import made
 from tests.support.origin import always
 from tests.upstream.conversation import response
 
-pytestmark = [pytest.mark.slow]
+pytestmark = pytest.mark.system
 
 GATED = "org/gated/resolve/main"
 

@@ -18,6 +18,8 @@ from tests.support.commands import completed
 from tests.support.forked import forked_peerd
 from tests.support.oci import OciImage, image_of, random_layer
 
+pytestmark = pytest.mark.system
+
 SELFTEST = ("--registry", "selftest.test=http://127.0.0.1:5007")
 BASE = random_layer("base", 10_000)
 

@@ -26,6 +26,8 @@ from tests.containerd.registry import TinyRegistry, tiny_registry
 from tests.containerd.releases import containerd_1, containerd_2
 from tests.support.oci import OciImage, build_image
 
+pytestmark = pytest.mark.system
+
 OWN_CA_AND_LOGIN = 'ca = "ca.crt"\nclient = [["client.cert", "client.key"]]\n'
 LAYOUTS = {
     "Docker's certificates": "",

@@ -108,6 +108,7 @@ def write_files(folder: Path, files: dict[str, str]) -> Path:
     return folder / "config.toml"
 
 
+@pytest.mark.system
 @with_each_release
 @pytest.mark.parametrize("case", CASES)
 def test_settings_are_those_of_containerd(
@@ -141,6 +142,7 @@ def test_settings_are_those_of_containerd(
     assert is_ok == (is_read and not mirrors and not config.tls), "`peerd doctor` reports what containerd reads"
 
 
+@pytest.mark.system
 def test_default_folders_of_containerd_2(tmp_path: Path) -> None:
     """`config dump` does not show them, because the plugin adds them when it starts."""
     with closing(Containerd(hosts_dir=Path("unset"), programs=containerd_2())) as containerd:
@@ -212,6 +214,7 @@ def test_advised_section_is_read(version: int, tmp_path: Path) -> None:
     assert read_config(write_files(tmp_path, {"config.toml": text})).config_path == (Path("/etc/a"),)
 
 
+@pytest.mark.system
 @pytest.mark.parametrize(
     ("images", "is_joined"),
     [("", True), ("discard_unpacked_layers = true", False), ("disable_snapshot_annotations = false", False)],

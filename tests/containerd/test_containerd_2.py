@@ -18,6 +18,8 @@ from tests.containerd.releases import containerd_2
 from tests.support.oci import OciImage, build_image
 from tests.support.registry import PASSWORD, USER
 
+pytestmark = pytest.mark.system
+
 MIB = 1 << 20
 IMAGES, OLD = "io.containerd.cri.v1.images", "io.containerd.grpc.v1.cri"
 FOLDERS = f"""[plugins."{IMAGES}".registry]

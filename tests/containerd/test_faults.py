@@ -17,6 +17,8 @@ from tests.support.disks import memory_disk
 from tests.support.oci import OciImage, build_image
 from tests.support.tables import Figures
 
+pytestmark = pytest.mark.system
+
 MIB = 1 << 20
 LAYER_BYTES = 20 * MIB
 BEGUN_BYTES = MIB

@@ -20,6 +20,8 @@ from tests.support.oci import OciImage, build_image
 from tests.support.origin import Origin, always, file
 from tests.upstream.conversation import Asked, Script, Wire, part, response
 
+pytestmark = pytest.mark.system
+
 CHUNK_BYTES = 1 << 20
 FORBIDDEN_STATUSES = (408, 429)
 """peerd must not send these: containerd would repeat the request five times immediately, instead of falling back to

@@ -21,6 +21,8 @@ from tests.containerd.releases import Programs, with_each_release
 from tests.support.oci import OciImage, build_image
 from tests.upstream.certificates import Authority
 
+pytestmark = pytest.mark.system
+
 ADDRESS, PROXY_PORT = "198.18.0.100", 3128
 DEAD = [f"2001:db8::{number}" for number in range(1, 5)]
 

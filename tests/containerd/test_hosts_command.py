@@ -72,6 +72,7 @@ def test_server_from_options(arguments: list[str], server: str, tmp_path: Path) 
     assert f'server = "{server}"\n' in (tmp_path / "example.local" / "hosts.toml").read_text()
 
 
+@pytest.mark.system
 def test_unchanged_files_on_read_only_disk(tmp_path: Path) -> None:
     need_root()
     peerd("install", "--hosts", "docker.io", "--hosts-dir", tmp_path)
@@ -112,6 +113,7 @@ def test_invalid_file_does_not_affect_others(tmp_path: Path) -> None:
     assert (tmp_path / "ghcr.io" / "hosts.toml").exists()
 
 
+@pytest.mark.system
 def test_configuration_that_only_root_can_read(tmp_path: Path) -> None:
     config = tmp_path / "config.toml"
     config.touch(mode=0)

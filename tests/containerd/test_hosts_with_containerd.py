@@ -15,7 +15,7 @@ from tests.containerd.releases import with_each_release
 from tests.support.oci import build_image
 from tests.upstream.certificates import Authority
 
-pytestmark = [with_each_release]
+pytestmark = [pytest.mark.system, with_each_release]
 
 
 def pull(containerd: Containerd, hosts_dir: Path, name: str) -> str:

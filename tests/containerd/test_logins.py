@@ -21,7 +21,7 @@ from tests.support.origin import Origin, always, file
 from tests.upstream.certificates import Authority
 from tests.upstream.conversation import Asked, Wire, response
 
-pytestmark = [with_each_release]
+pytestmark = [pytest.mark.system, with_each_release]
 
 USERS = {"pod": "secret", "another-pod": "another"}
 

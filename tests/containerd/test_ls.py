@@ -5,8 +5,12 @@ from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 
+import pytest
+
 from tests.containerd.fleet import Machine, running_fleet
 from tests.support.oci import build_image
+
+pytestmark = pytest.mark.system
 
 
 def lists(machine: Machine, expected: set[tuple[str | None, int]]) -> bool:

@@ -15,6 +15,8 @@ from tests.support import made
 from tests.support.nodes import Node, wait_until_agreed
 from tests.support.registry import Registry
 
+pytestmark = pytest.mark.system
+
 MIB = 1 << 20
 SIZE_BYTES = 64 * MIB + 12_345
 PART_BYTES = 4 * MIB

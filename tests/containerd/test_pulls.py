@@ -15,6 +15,8 @@ from tests.support.needs import installed
 from tests.support.oci import OciImage, build_image, image_of, layer, random_layer
 from tests.support.tables import Figures
 
+pytestmark = pytest.mark.system
+
 MIB = 1 << 20
 LARGE_LAYER_BYTES = 150 * MIB
 WITHDRAWN_WITHIN_SECONDS = 5

@@ -16,6 +16,8 @@ from tests.support.oci import OciImage, image_of, random_layer
 from tests.support.seeds import SEED
 from tests.support.tables import Figures
 
+pytestmark = pytest.mark.search
+
 ROUNDS = int(os.environ.get("PEERD_PULL_ROUNDS") or 4)
 """`make soak` runs 20. Each round takes about 8 s on two busy cores."""
 

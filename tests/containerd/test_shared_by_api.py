@@ -15,6 +15,8 @@ from tests.support.nodes import Node, running_nodes
 from tests.support.oci import OciImage, build_image
 from tests.support.ports import free_port
 
+pytestmark = pytest.mark.system
+
 MIB = 1 << 20
 REGISTRY = "registry.test"
 

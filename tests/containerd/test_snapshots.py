@@ -18,7 +18,7 @@ from tests.containerd.daemon import Containerd
 from tests.containerd.releases import with_each_release
 from tests.support.oci import random_layer
 
-pytestmark = with_each_release
+pytestmark = [pytest.mark.system, with_each_release]
 
 TAR = random_layer("snapshots", 30_000)
 BLOB = BlobDescriptor("application/vnd.oci.image.layer.v1.tar", Digest.of(TAR), len(TAR))

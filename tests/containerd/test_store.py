@@ -27,6 +27,8 @@ from tests.containerd.folders import flip
 from tests.containerd.releases import with_each_release
 from tests.support.oci import OciImage, build_image
 
+pytestmark = pytest.mark.system
+
 NAME = "example.local/test/app:v1"
 EVERYTHING = ShareRule()
 # Only events cause listings.

@@ -4,6 +4,8 @@ import re
 from collections.abc import Callable
 from pathlib import Path
 
+import pytest
+
 from app.containerd.store.inventory import HeldBlob, Image, ShareRule, Unmirrored, find_unmirrored
 from app.content.digest import Digest
 from app.content.manifest_document import BlobDescriptor, Platform
@@ -98,6 +100,7 @@ def test_advice_for_capitals_is_lower_case() -> None:
     assert text.endswith('"a.test"')
 
 
+@pytest.mark.system
 def test_commands_warn_of_a_pull_and_the_metric_ends_with_its_image(new_folder: Callable[[], Path]) -> None:
     image, option = build_image(layers=1, layer_size=1 << 20), ("--registry", "selftest.test=http://127.0.0.1:5007")
     with running_fleet(new_folder(), 2, *option) as fleet:

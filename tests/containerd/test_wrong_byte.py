@@ -15,6 +15,8 @@ from tests.containerd.kubelet import pull_image
 from tests.containerd.releases import containerd_1, containerd_2
 from tests.support.oci import build_image
 
+pytestmark = pytest.mark.system
+
 PARALLEL = "max_concurrent_downloads = 4\nconcurrent_layer_fetch_buffer = 1048576"
 RELEASES = {"1.6": (containerd_1, ""), "2": (containerd_2, ""), "2, parallel ranges": (containerd_2, PARALLEL)}
 

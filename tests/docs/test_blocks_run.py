@@ -100,6 +100,7 @@ def test_gossip_page_has_a_program() -> None:
     assert any(name.startswith("docs/gossip.md") for name in PROGRAMS)
 
 
+@pytest.mark.system
 @pytest.mark.parametrize("program", PROGRAMS.values(), ids=PROGRAMS.keys())
 def test_python_blocks(program: str, tmp_path: Path) -> None:
     installed("serf", "serf")
@@ -118,6 +119,7 @@ def received(statuses: Path, name: str, source: str) -> list[int]:
     ]
 
 
+@pytest.mark.system
 def test_sh_blocks(run: tuple[subprocess.CompletedProcess[str], Path]) -> None:
     result, statuses = run
     logs = "\n".join(path.read_text(errors="replace")[-2000:] for path in statuses.parent.glob("tmp.*/*.log"))

@@ -69,7 +69,7 @@ def collected_by(command: str) -> str:
     return run(command, ROOT, PYTEST_ADDOPTS="--collect-only --quiet")
 
 
-@pytest.mark.slow
+@pytest.mark.system
 @pytest.mark.parametrize("line", RUNS_TESTS, ids=named)
 def test_commands_that_run_tests(line: Line) -> None:
     command = line.text
@@ -86,12 +86,14 @@ def test_make_targets(target: str) -> None:
     run(only(f"^make {target}$").text.replace("make ", "make --dry-run "), ROOT)
 
 
+@pytest.mark.system
 def test_demo() -> None:
     """`.venv` exists already, so this needs no network."""
     output = run(f"ip link set lo up; {only('^make demo$').text}", ROOT, around=own_namespaces())
     assert "All digests are correct" in output
 
 
+@pytest.mark.system
 @pytest.mark.parametrize("line", IN_THE_PROJECT, ids=named)
 def test_commands_in_the_project_folder(line: Line) -> None:
     if line.text.startswith("promtool"):
@@ -99,6 +101,7 @@ def test_commands_in_the_project_folder(line: Line) -> None:
     run(line.text, ROOT)
 
 
+@pytest.mark.system
 def test_preheat_pull_and_purge(registry: Registry, cluster: Cluster, new_folder: Callable[[], Path]) -> None:
     """A registry on this machine replaces Docker Hub."""
     folder = new_folder()
@@ -129,6 +132,7 @@ def test_preheat_pull_and_purge(registry: Registry, cluster: Cluster, new_folder
     assert json.loads(run_on_node(status))["status"]["members"]["alive"] == 2
 
 
+@pytest.mark.system
 def test_certificate_can_be_reissued(tmp_path: Path) -> None:
     run("peerd certs init --out certs", tmp_path)
     for _ in range(2):
@@ -136,6 +140,7 @@ def test_certificate_can_be_reissued(tmp_path: Path) -> None:
         run(f"{installed('openssl', 'openssl')} verify -CAfile certs/ca.crt certs/node-a.crt", tmp_path)
 
 
+@pytest.mark.system
 def test_hosts_restore(tmp_path: Path) -> None:
     """The commands see another folder as `/etc/containerd`, so that this machine's files do not change."""
     installed("containerd", "containerd")  # Its package creates the folder.

@@ -8,6 +8,8 @@ from tests.docs.markdown import ROOT, Page
 from tests.support.commands import completed
 from tests.support.needs import installed
 
+pytestmark = pytest.mark.system
+
 REVISIONS = {"working tree": (), "0.3.0": ("13c56dbf",)}
 FOLDERS = ("app", "deploy", "openapi", "peerd_gossip", "scripts")
 PAGES_OF_CONTAINERD = {"docs/garbage-collection.md", "docs/hosts.md"}

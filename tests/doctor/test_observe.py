@@ -37,6 +37,7 @@ def settings(**options: object) -> Settings:
     return load_settings({name: str(value) for name, value in options.items()}, {})
 
 
+@pytest.mark.system
 def test_containerd_version_is_read() -> None:
     with closing(Containerd()) as containerd:
         assert observe_containerd(containerd.socket).error == "no such socket"

@@ -15,6 +15,8 @@ from app.cli.authority import Credentials, issue
 from tests.security.certificates import LONG_AGO, authority
 from tests.support.nodes import Node, running_nodes
 
+pytestmark = pytest.mark.system
+
 GOOD, OF_ANOTHER_CA, EXPIRED = range(3)
 
 

@@ -45,6 +45,7 @@ def containerd() -> Iterator[Containerd]:
     containerd.close()
 
 
+@pytest.mark.system
 async def test_fault_is_reported_until_advice_is_followed(
     containerd: Containerd, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:

@@ -22,6 +22,8 @@ from tests.helm.cluster import Cluster, running_cluster
 from tests.support import yaml_texts
 from tests.support.needs import installed
 
+pytestmark = pytest.mark.system
+
 LINES = list(dict.fromkeys(line.text for line in lines_for("tests/helm/test_commands.py")))
 RELEASE = ("daemonsets", "peerd-ns", "peerd")
 

@@ -19,6 +19,8 @@ from tests.helm.values import DEFAULT_HOSTS
 from tests.support.needs import installed
 from tests.support.waiting import becomes_true
 
+pytestmark = pytest.mark.system
+
 CA: Key = ("secrets", "peerd-ns", "peerd-ca")
 SERF: Key = ("secrets", "peerd-ns", "peerd-serf")
 CONTAINERD_CONFIG = """

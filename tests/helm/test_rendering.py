@@ -62,7 +62,7 @@ def validate_once(document: str, version: str) -> None:
     kubernetes_validate.validate(json.loads(document), version, strict=True)
 
 
-@pytest.mark.slow
+@pytest.mark.system
 @WITH_ALL_VALUES
 def test_objects_match_kubernetes_schemas(values: str, rendered: Rendered) -> None:
     documents = rendered(values)
@@ -136,6 +136,7 @@ def test_helm_lint() -> None:
     assert set(re.findall(r"\[(\w+)\]", run.stdout)) <= {"INFO"}
 
 
+@pytest.mark.system
 def test_settings_of_default_values(rendered: Rendered, tmp_path: Path) -> None:
     settings = settings_of(rendered("defaults"), tmp_path)
     assert (settings.consent, settings.pull_through, settings.air_gapped) == ("auto", True, False)
@@ -145,6 +146,7 @@ def test_settings_of_default_values(rendered: Rendered, tmp_path: Path) -> None:
     assert cache["hostPath"]["path"] == "/var/lib/peerd"
 
 
+@pytest.mark.system
 @WITH_ALL_VALUES
 def test_options_are_valid(values: str, rendered: Rendered, tmp_path: Path) -> None:
     documents = rendered(values)
@@ -161,6 +163,7 @@ def test_all_options_can_be_set(rendered: Rendered) -> None:
     assert OPTION_VARIABLES - given == {"PEERD_INSECURE_PEERS", "PEERD_NODE_LABEL"}
 
 
+@pytest.mark.system
 def test_settings_from_values(rendered: Rendered, tmp_path: Path) -> None:
     settings = settings_of(rendered("every option"), tmp_path)
     assert settings.zone == "zone-1"
@@ -183,6 +186,7 @@ def test_settings_from_values(rendered: Rendered, tmp_path: Path) -> None:
     assert [str(one) for one in settings.hub_allow] == ["10.244.0.0/16", "2001:db8::/32"]
 
 
+@pytest.mark.system
 def test_list_of_kept_content_reaches_the_node_without_a_restart(rendered: Rendered, tmp_path: Path) -> None:
     documents = rendered("kept content")
     path = settings_of(documents, tmp_path).keep_file
@@ -204,11 +208,13 @@ def test_large_numbers(rendered: Rendered, tmp_path: Path) -> None:
     assert "emptyDir" in volumes(peerd_of(documents)["spec"]["template"]["spec"])["cache"]
 
 
+@pytest.mark.system
 def test_extra_arguments_take_precedence(rendered: Rendered, tmp_path: Path) -> None:
     settings = settings_of(rendered("customised pods"), tmp_path)
     assert (settings.prefetch, settings.max_uploads) == (False, 4)
 
 
+@pytest.mark.system
 @pytest.mark.parametrize(
     ("hosts", "names"),
     [
@@ -239,6 +245,7 @@ def test_arguments_of_helm(argument: str, variable: str, value: str) -> None:
     assert environment(render(None, argument))[variable] == value
 
 
+@pytest.mark.system
 def test_registries_without_mirrors(rendered: Rendered, tmp_path: Path) -> None:
     documents = rendered("mirrors not configured")
     settings = settings_of(documents, tmp_path)

@@ -11,6 +11,8 @@ from tests.helm.cluster import Cluster, check_members, running_cluster
 from tests.support import yaml_texts
 from tests.support.needs import installed
 
+pytestmark = pytest.mark.system
+
 RELEASED = "7d9460c"
 WITH_TAKE_OVER = "08c22b8"
 IMAGE = "peerd:released"

@@ -12,6 +12,8 @@ from tests.support.forked import forked_peerd
 from tests.support.hub import Hub
 from tests.support.nodes import Node
 
+pytestmark = pytest.mark.system
+
 WEIGHTS = random.Random(2).randbytes(2 << 20)
 FILES = {"config.json": b"{}", "a b/c.txt": b"words", "d.txt": b"d", "model.safetensors": WEIGHTS}
 

@@ -13,6 +13,8 @@ from tests.support.hub import Hub
 from tests.support.hub_client import Client, ClientError, contents
 from tests.support.nodes import INSECURE, Node, end_node, joining, start_node
 
+pytestmark = pytest.mark.system
+
 RNG = random.Random(28)
 MODEL = {
     "config.json": b'{"model_type": "bert"}',

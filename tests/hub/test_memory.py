@@ -14,6 +14,8 @@ from tests.support.nodes import Node, running_alone
 from tests.support.origin import Origin, always, file
 from tests.upstream.conversation import response
 
+pytestmark = pytest.mark.system
+
 MIB, CLIENTS = 1 << 20, 24
 COMMIT = "c" * 40
 LARGE = made.content("large", 20 * MIB)

@@ -20,6 +20,8 @@ from tests.support.nodes import Node, running_alone, running_nodes, wait_until_a
 from tests.support.origin import Origin, always
 from tests.upstream.conversation import Asked, Wire, response
 
+pytestmark = pytest.mark.system
+
 TOKENS = frozenset({"hf_one", "hf_two"})
 
 

@@ -11,6 +11,8 @@ from tests.support.conda_programs import conda_folder
 from tests.support.hub_client import Client, contents
 from tests.support.nodes import Node
 
+pytestmark = pytest.mark.system
+
 GGUF = "model-Q4_K_M.gguf"
 TOKENS = {"org/open": None, "org/gated": TOKEN}
 FILES = {

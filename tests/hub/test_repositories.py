@@ -19,6 +19,8 @@ from tests.support.hub import Hub, running_hub
 from tests.support.hub_client import Client, contents
 from tests.support.nodes import Node, running_alone, running_nodes, wait_until_agreed
 
+pytestmark = pytest.mark.system
+
 RNG = random.Random(38)
 FILES = {"config.json": b"{}", "a b/c.txt": b"c", "a b/d/e.txt": b"e", "w.bin": RNG.randbytes(200_000)}
 RIGHT, WRONG = {"Authorization": "Bearer hf_right"}, {"Authorization": "Bearer hf_wrong"}

@@ -15,6 +15,8 @@ from tests.support.hub import Hub, running_hub
 from tests.support.nodes import Node, running_alone
 from tests.support.wire import Reply, Wire
 
+pytestmark = pytest.mark.system
+
 LARGE = random.Random(1).randbytes(2_500_000)
 SMALL = {"config.json": b'{"a": 1}', "a b.txt": b"words", "c.txt": b"", "d.txt": b"d"}
 ERROR_HEADERS = ("x-error-code", "x-error-message")

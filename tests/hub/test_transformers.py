@@ -14,6 +14,8 @@ import pytest
 from tests.hub.conftest import REAL_MODEL, TOKEN, preheated_without_hub
 from tests.support.hub_client import Client
 
+pytestmark = pytest.mark.system
+
 PACKAGES = Path(sys.prefix) / "transformers"
 PYTHON = "/usr/bin/python3"
 PROGRAM = """

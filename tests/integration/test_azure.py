@@ -19,6 +19,8 @@ from tests.support.ports import free_port, listens
 from tests.support.program import running
 from tests.upstream.conversation import Asked, Wire, response
 
+pytestmark = pytest.mark.system
+
 ACCOUNT, KEY, CONTAINER = "account", base64.b64encode(b"made up").decode(), "files"
 MIB = 1 << 20
 

@@ -14,6 +14,8 @@ from tests.support.origin import Origin, file, then_close
 from tests.support.wire import End
 from tests.upstream.conversation import Asked, Script, Wire, part, response
 
+pytestmark = pytest.mark.system
+
 MIB = 1 << 20
 SIZE = 4 * MIB + 1234
 BREAK = 2 * MIB + 500

@@ -20,6 +20,8 @@ from tests.support.oci import Image, blobs_of, make_image
 from tests.support.ports import free_port
 from tests.support.registry import Registry, running_registry
 
+pytestmark = pytest.mark.system
+
 
 @dataclass(frozen=True)
 class Client:

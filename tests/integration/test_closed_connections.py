@@ -13,6 +13,8 @@ from tests.support.nodes import Node
 from tests.support.origin import Origin
 from tests.support.wire import End
 
+pytestmark = pytest.mark.system
+
 SIZE = 24 << 20
 """More than the buffers of the sockets hold."""
 READ = 1 << 20

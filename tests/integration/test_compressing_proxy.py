@@ -11,6 +11,8 @@ from tests.support.oci import CONFIG, LAYER, descriptor, document
 from tests.support.origin import Origin, always, file
 from tests.upstream.conversation import Script, response
 
+pytestmark = pytest.mark.system
+
 PART = {"Range": "bytes=20-59"}
 
 

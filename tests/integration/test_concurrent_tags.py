@@ -17,6 +17,8 @@ from tests.support.nodes import Node
 from tests.support.origin import Origin, file
 from tests.upstream.conversation import Asked, Wire
 
+pytestmark = pytest.mark.system
+
 NODES = 5
 ASKED_MAX = 2
 """The tag's home asks upstream once for its own client, and once for all other nodes."""

@@ -14,6 +14,8 @@ from tests.support.registry import AUTHORIZATION, Registry
 from tests.upstream.conversation import Asked, Wire, response
 from tests.upstream.registry import write_auths
 
+pytestmark = pytest.mark.system
+
 NewFolder = Callable[[], Path]
 
 

@@ -17,6 +17,8 @@ from tests.support.forked import forked_peerd
 from tests.support.nodes import end_node
 from tests.support.oci import OciImage, build_image
 
+pytestmark = pytest.mark.system
+
 LAYER_BYTES = 1 << 20
 
 

@@ -18,6 +18,8 @@ from tests.support.origin import Origin, file
 from tests.support.wire import Reply
 from tests.upstream.conversation import Asked, Wire, response
 
+pytestmark = pytest.mark.system
+
 SIZE = 3_000_000
 DATA = made.content("shortcut", SIZE)
 MANIFEST = json.dumps({"schemaVersion": 2, "mediaType": "application/vnd.oci.image.manifest.v1+json"}).encode()

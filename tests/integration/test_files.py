@@ -21,6 +21,8 @@ from tests.support.trap import FORBIDDEN_HOST, trap
 from tests.support.wire import Reply
 from tests.upstream.conversation import Asked, Wire, in_turn, part, response
 
+pytestmark = pytest.mark.system
+
 MIB = 1 << 20
 
 

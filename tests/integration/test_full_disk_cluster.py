@@ -4,9 +4,13 @@ import json
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
+import pytest
+
 from tests.support import made
 from tests.support.blob_store import BlobStore
 from tests.support.nodes import running_nodes
+
+pytestmark = pytest.mark.system
 
 SIZE = 12 << 20
 

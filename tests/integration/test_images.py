@@ -15,6 +15,8 @@ from tests.support.nodes import Node, wait_until_agreed
 from tests.support.oci import Image, blobs_of, hash_of, make_image
 from tests.support.registry import Registry
 
+pytestmark = pytest.mark.system
+
 LAYER_BYTES = int(os.environ.get("PEERD_LAYER_MIB") or 256) << 20
 """The size of the largest layer. `make soak` sets it to 1 GiB."""
 

@@ -21,6 +21,8 @@ from tests.support.waiting import becomes_true
 from tests.support.wire import End, Reply
 from tests.upstream.conversation import Asked, Wire, part, response
 
+pytestmark = pytest.mark.system
+
 CHUNK = 64 << 10
 SIZE = 5 * CHUNK
 OVERLAYBD = {"User-Agent": USER_AGENT}

@@ -4,11 +4,15 @@ import random
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 
+import pytest
+
 from app.fetching.scattered import BLOCK_BYTES
 from tests.support.blob_store import BlobStore
 from tests.support.nodes import Node, wait_until_agreed
 from tests.support.overlaybd import RemoteFile
 from tests.support.waiting import becomes_true
+
+pytestmark = pytest.mark.system
 
 SIZE = 40 << 20
 READS = [(0, 512), *((start, 9000) for start in random.Random(1).sample(range(0, SIZE - 9000, 5000), 40))]

@@ -13,6 +13,8 @@ from tests.support.nodes import Node, running_alone, running_nodes, wait_until_a
 from tests.support.origin import Origin, always
 from tests.support.registry import Registry
 
+pytestmark = pytest.mark.system
+
 RATE = 1 << 20
 SIZE = 12 * RATE
 LIMIT = str(RATE)

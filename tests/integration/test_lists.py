@@ -19,6 +19,8 @@ from tests.support.ports import free_port
 from tests.support.registry import AUTHORIZATION, PASSWORD, USER, Registry
 from tests.upstream.conversation import Asked, Wire, response
 
+pytestmark = pytest.mark.system
+
 SIGNATURE, SBOM = "application/vnd.test.signature+json", "application/spdx+json"
 SUBJECT = f"sha256:{'1' * 64}"
 EMPTY = json.dumps({"schemaVersion": 2, "mediaType": INDEX, "manifests": []}).encode()

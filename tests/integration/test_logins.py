@@ -11,6 +11,8 @@ from tests.support.origin import Origin, always, file
 from tests.support.wire import Reply
 from tests.upstream.conversation import Asked, Wire, response
 
+pytestmark = pytest.mark.system
+
 CONTAINERD = {"User-Agent": "containerd/v2.2.7"}
 LAYER = "application/vnd.oci.image.layer.v1.tar"
 PODS, ANYBODYS = "Bearer the-pods", "Bearer anybodys"

@@ -14,6 +14,8 @@ from tests.support.nodes import Node, running_nodes, wait_until_agreed
 from tests.support.registry import Registry
 from tests.support.wire import End
 
+pytestmark = pytest.mark.system
+
 MIB = 1 << 20
 SIZE = 128 * MIB
 """Large enough that the transfer between the nodes is still in progress when the sender fails."""

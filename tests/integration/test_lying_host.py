@@ -17,6 +17,8 @@ from tests.support.oci import MANIFEST
 from tests.support.origin import Origin, file
 from tests.support.wire import End, Reply
 
+pytestmark = pytest.mark.system
+
 SIZE = (7 << 19) + 123
 """Three and a half chunks, in bytes."""
 

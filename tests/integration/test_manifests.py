@@ -17,6 +17,8 @@ from tests.support.origin import Origin, always, file
 from tests.support.registry import Registry
 from tests.upstream.conversation import Asked, Script, Wire, response
 
+pytestmark = pytest.mark.system
+
 ARTIFACT = "application/vnd.oci.artifact.manifest.v1+json"
 PAGE = b"<!DOCTYPE html><title>Sign in</title>"
 TAGS = [f"v{number}" for number in range(8)]

@@ -20,6 +20,8 @@ from tests.support.ports import free_port
 from tests.support.wire import Reply
 from tests.upstream.conversation import Asked, Script, Wire, part, response, silent
 
+pytestmark = pytest.mark.system
+
 MANIFEST = b'{"schemaVersion": 2, "config": {}}'
 MANIFEST_DIGEST = made.digest_of(MANIFEST)
 MANIFEST_TYPE = "application/vnd.oci.image.manifest.v1+json"

@@ -15,6 +15,8 @@ from tests.support.certificates import certify, tls_options
 from tests.support.nodes import Node, wait_until_agreed
 from tests.support.registry import Registry
 
+pytestmark = pytest.mark.system
+
 SIZE = 5_000_000
 
 

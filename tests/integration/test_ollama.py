@@ -21,6 +21,8 @@ from tests.support.ports import free_port
 from tests.support.program import listening
 from tests.upstream.conversation import Asked, Wire, part, response
 
+pytestmark = pytest.mark.system
+
 GGUF = "application/vnd.ollama.image.model"
 TENSOR = "application/vnd.ollama.image.tensor"
 """Ollama has a second downloader for models with such layers."""

@@ -10,6 +10,8 @@ from tests.support import made
 from tests.support.nodes import Node, running_alone
 from tests.support.origin import Origin, file
 
+pytestmark = pytest.mark.system
+
 DATA = made.content("few files", 200_000)
 
 

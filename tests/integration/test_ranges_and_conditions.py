@@ -7,6 +7,8 @@ from tests.support.nodes import Node
 from tests.support.origin import Origin, file
 from tests.support.wire import Reply, byteranges
 
+pytestmark = pytest.mark.system
+
 SIZE = 5_000_000
 DATA = made.content("ranges", SIZE)
 DIGEST = made.digest_of(DATA)

@@ -13,6 +13,8 @@ from tests.support.blob_store import BlobStore
 from tests.support.nodes import Node
 from tests.support.wire import Reply, Wire, byteranges
 
+pytestmark = pytest.mark.system
+
 MIB = 1 << 20
 CLIENTS = 8
 LARGEST = 8 * MIB

@@ -13,6 +13,8 @@ from tests.support.ports import free_port
 from tests.support.trap import FORBIDDEN_HOST, trap
 from tests.upstream.conversation import response
 
+pytestmark = pytest.mark.system
+
 ABSENT = f"sha256:{'0' * 64}"
 
 

@@ -9,6 +9,8 @@ from tests.support.origin import Origin, file
 from tests.support.wire import End
 from tests.upstream.conversation import Asked, Wire
 
+pytestmark = pytest.mark.system
+
 MIB = 1 << 20
 
 

@@ -8,6 +8,8 @@ import pytest
 from tests.support.blob_store import BlobStore
 from tests.support.nodes import Node, wait_until_agreed
 
+pytestmark = pytest.mark.system
+
 CHUNKS = 160
 SIZE = CHUNKS << 20
 

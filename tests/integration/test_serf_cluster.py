@@ -19,6 +19,8 @@ from tests.support.nodes import INSECURE, Node, end_node, joining, start_node, w
 from tests.support.registry import Registry
 from tests.support.tables import Figures
 
+pytestmark = pytest.mark.system
+
 SIZE = 8 << 20
 RANGE_BYTES = 64 << 10
 GOAL_MULTIPLE = 10

@@ -16,6 +16,8 @@ from tests.support import made
 from tests.support.certificates import tls_options
 from tests.support.origin import Origin, file
 
+pytestmark = pytest.mark.system
+
 SIZE = 32 << 20
 """The size of one chunk, which is more than the buffers of the sockets hold."""
 

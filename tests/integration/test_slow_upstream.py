@@ -15,6 +15,8 @@ from tests.support.nodes import Node
 from tests.support.origin import Origin
 from tests.upstream.conversation import Asked, Wire, part
 
+pytestmark = pytest.mark.system
+
 KIB = 1 << 10
 PIECE = 512 * KIB
 """How many bytes a node reads at once if the connection is fast."""

@@ -2,9 +2,13 @@
 
 from pathlib import Path
 
+import pytest
+
 from tests.consent.world import Image
 from tests.support.nodes import running_nodes
 from tests.support.origin import Origin
+
+pytestmark = pytest.mark.system
 
 # A node asks the others only if both come before it in the order of a name's homes: for a third of all names.
 TAGS = [f"v{number}" for number in range(30)]

@@ -13,6 +13,8 @@ from tests.support.origin import Origin, always, file
 from tests.upstream.certificates import Authority
 from tests.upstream.conversation import Asked, Wire, response
 
+pytestmark = pytest.mark.system
+
 MIB = 1 << 20
 CLIENTS = 20
 DATA = made.content("unusual", 4 * MIB)

@@ -13,6 +13,8 @@ from tests.support.events import events_of
 from tests.support.nodes import Node
 from tests.support.registry import Registry
 
+pytestmark = pytest.mark.system
+
 SIZE = 24 << 20
 PROBES = 0.01
 """The share of bytes in upstream's log that are not part of chunks. Nodes find the size of a file by requesting its

@@ -3,9 +3,13 @@
 import shutil
 from pathlib import Path
 
+import pytest
+
 from tests.containerd.fleet import running_fleet
 from tests.keeping.lists import QUICK, goals, write_list
 from tests.support.oci import build_image
+
+pytestmark = pytest.mark.system
 
 
 def test_image_outlives_containerds_copy_and_the_registry(tmp_path: Path) -> None:

@@ -19,6 +19,8 @@ from tests.containerd.releases import containerd_1, containerd_2
 from tests.support.oci import OciImage, image_of, random_layer
 from tests.support.registry import PASSWORD, USER
 
+pytestmark = pytest.mark.system
+
 BASE = random_layer("base", 10_000)
 FIRST = image_of([BASE], label="1")
 

@@ -167,7 +167,7 @@ async def running(count: int, *entries: str, full: Iterable[str] = ()) -> AsyncI
         yield cluster
 
 
-@pytest.mark.slow
+@pytest.mark.search
 @in_virtual_time
 async def test_thousand_nodes_replace_lost_copies_and_are_silent_when_idle() -> None:
     seeds = "node-selector: {seed: True}"

@@ -13,7 +13,7 @@ from tests.support.origin import Origin, file
 from tests.support.waiting import becomes_true
 from tests.upstream.conversation import Asked, Wire
 
-pytestmark = [pytest.mark.slow]
+pytestmark = pytest.mark.system
 
 
 def test_entry_is_kept_while_slow_ones_of_its_host_download(

@@ -5,6 +5,8 @@ import json
 import shutil
 from pathlib import Path
 
+import pytest
+
 from app.content.digest import Digest
 from tests.containerd.daemon import Containerd
 from tests.containerd.fleet import running_fleet
@@ -13,6 +15,8 @@ from tests.containerd.network import Host
 from tests.containerd.releases import containerd_2
 from tests.keeping.lists import QUICK, goals, write_list
 from tests.support.oci import image_of, random_layer
+
+pytestmark = pytest.mark.system
 
 
 def test_kubelet_pulls_it_after_the_registry_has_deleted_it(tmp_path: Path) -> None:

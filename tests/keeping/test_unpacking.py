@@ -40,6 +40,8 @@ from tests.containerd.daemon import Containerd
 from tests.containerd.releases import containerd_2
 from tests.support.oci import OciImage, build_image, image_of, layer
 
+pytestmark = pytest.mark.system
+
 MIB = 1 << 20
 DISK, RESERVE = 100 * MIB, 20 * MIB
 

@@ -135,6 +135,7 @@ def test_invalid_token_is_retried(open_api: Callable[..., ApiServer], pod: Pod) 
         open_api(pod, token="wrong").write_event(connected(pod))
 
 
+@pytest.mark.system
 class TestFaults:
     """Faults, which only the fake server can simulate."""
 
@@ -251,6 +252,7 @@ class TestFaults:
         open_api(pod).write_event(connected(pod))
 
 
+@pytest.mark.system
 @pytest.mark.parametrize("missing", ["token", "ca.crt"])
 def test_missing_service_account_files(fake_server: FakeApiServer, tmp_path: Path, missing: str) -> None:
     account = fake_server.account(tmp_path / "account")

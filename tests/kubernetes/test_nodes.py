@@ -95,6 +95,7 @@ def fetch(node: Node, url: str) -> bytes:
     return reply.body
 
 
+@pytest.mark.system
 @pytest.mark.parametrize("server", ["fake_server", "kube_apiserver"], indirect=True)
 def test_events_of_two_nodes(server: Server, two_nodes: tuple[Node, Node], blob_store: BlobStore) -> None:
     first, second = two_nodes
@@ -132,6 +133,7 @@ def test_events_of_two_nodes(server: Server, two_nodes: tuple[Node, Node], blob_
     assert all(count == 1 for pod in ("peerd-1", "peerd-2") for _, count in reasons(server, pod))
 
 
+@pytest.mark.system
 def test_mirror_fault_is_reported(fake_server: FakeApiServer, start: Start, tmp_path: Path) -> None:
     files = ("--containerd-socket", str(tmp_path / "sock"), "--hosts-dir", str(tmp_path / "certs.d"))
     node = start(1, "--hosts", "ghcr.io", *files)
@@ -142,6 +144,7 @@ def test_mirror_fault_is_reported(fake_server: FakeApiServer, start: Start, tmp_
     assert event["message"].startswith(sentence)
 
 
+@pytest.mark.system
 def test_unmirrored_registry_is_reported(fake_server: FakeApiServer, start: Start, tmp_path: Path) -> None:
     with unmirrored_image(tmp_path) as options:
         wait_for(fake_server, start(1, *options), "P2PUnmirrored")
@@ -149,6 +152,7 @@ def test_unmirrored_registry_is_reported(fake_server: FakeApiServer, start: Star
     assert "other.test (1 image, 1.0 GiB)" in event["message"]
 
 
+@pytest.mark.system
 def test_reconnection_increases_count(fake_server: FakeApiServer, two_nodes: tuple[Node, Node]) -> None:
     first, second = two_nodes
     wait_for(fake_server, second, "P2PConnected")
@@ -158,6 +162,7 @@ def test_reconnection_increases_count(fake_server: FakeApiServer, two_nodes: tup
     assert len(fake_server.events_of("peerd-2")) == 3, "there is one event for each reason"
 
 
+@pytest.mark.system
 @pytest.mark.parametrize("fault", ["stopped", "responses are lost"])
 def test_events_during_outage_are_written_once(
     fake_server: FakeApiServer, two_nodes: tuple[Node, Node], blob_store: BlobStore, fault: str
@@ -189,6 +194,7 @@ def test_events_during_outage_are_written_once(
     assert [path for method, path, status in fake_server.asked if status == 400] == []
 
 
+@pytest.mark.system
 class TestZone:
     def test_zone_of_node(self, two_nodes: tuple[Node, Node]) -> None:
         two_nodes[1].program.wait_until(lambda: two_nodes[1].sees_alive(2), "of two")
@@ -207,6 +213,7 @@ class TestZone:
         assert "no zone: Kubernetes did not answer within 5 s" in node.program.log.read_text()
 
 
+@pytest.mark.system
 class TestStartupTaint:
     @pytest.mark.parametrize("server", ["fake_server", "kube_apiserver"], indirect=True)
     def test_removed_when_other_nodes_are_known(self, server: Server, start: Start) -> None:
@@ -233,6 +240,7 @@ class TestStartupTaint:
         assert new.program.log.read_text().count(f"cannot remove the taint {TAINT}") == 1
 
 
+@pytest.mark.system
 class TestFaults:
     def test_missing_permissions_are_logged_once(
         self, fake_server: FakeApiServer, start: Start, blob_store: BlobStore

@@ -55,6 +55,7 @@ def test_only_the_named_taint_is_removed(server: Server, tmp_path: Path) -> None
     assert server.taints("new") == ["gpu", f"{KEY}-other"]
 
 
+@pytest.mark.system
 def test_taint_that_is_added_meanwhile_stays(
     fake_server: FakeApiServer, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -72,6 +73,7 @@ def test_taint_that_is_added_meanwhile_stays(
     assert fake_server.taints("new") == [KEY, "gpu"]
 
 
+@pytest.mark.system
 async def test_taint_of_a_late_registration_is_removed(fake_server: FakeApiServer, tmp_path: Path) -> None:
     add_node(fake_server, "own", KEY, "karpenter.sh/unregistered")
     keeping = asyncio.create_task(keep_untainted(api_of(fake_server, tmp_path), KEY, pause_seconds=0.1))
@@ -96,12 +98,14 @@ def test_overdue_nodes_are_released(server: Server, tmp_path: Path, monkeypatch:
     assert [server.taints(name) for name in names] == [["gpu"]] * 5
 
 
+@pytest.mark.system
 def test_refused_release_is_a_failure(fake_server: FakeApiServer, tmp_path: Path) -> None:
     add_node(fake_server, "stuck", KEY)
     fake_server.faults.forbidden = {("patch", "nodes")}
     assert not release(api_of(fake_server, tmp_path), KEY, joined_before=datetime.max.replace(tzinfo=UTC))
 
 
+@pytest.mark.system
 def test_policy_allows_only_the_removal(kube_apiserver: KubeApiserver) -> None:
     for document in render({"peerd": {"startupTaint": {"key": KEY}}}, "--kube-version=1.30.0"):
         if document["kind"].startswith(("ClusterRole", "ValidatingAdmissionPolicy")):

@@ -111,6 +111,7 @@ def healthy_cluster(
         yield nodes
 
 
+@pytest.mark.system
 def test_healthy_cluster_has_dashboard_data_and_no_alerts(
     prometheus: Prometheus, healthy_cluster: list[Node], registry: Registry
 ) -> None:
@@ -152,6 +153,7 @@ def test_healthy_cluster_has_dashboard_data_and_no_alerts(
     assert [(rule["name"], rule["lastError"]) for rule in prometheus.rules() if rule["health"] != "ok"] == []
 
 
+@pytest.mark.system
 def test_alerts_for_certificates_and_a_dead_node(
     prometheus: Prometheus, healthy_cluster: list[Node], authority: Path, new_folder: Callable[[], Path]
 ) -> None:
@@ -180,6 +182,7 @@ def separate_nodes(new_folder: Callable[[], Path], prometheus: Prometheus) -> It
         yield nodes
 
 
+@pytest.mark.system
 def test_alerts_for_separate_nodes_without_upstream(
     prometheus: Prometheus, separate_nodes: list[Node], blob_store: BlobStore
 ) -> None:
@@ -220,6 +223,7 @@ def flip_bits(node: Node) -> None:
             file.write(bytes([byte ^ 1]))
 
 
+@pytest.mark.system
 def test_alert_for_a_small_cache(prometheus: Prometheus, blob_store: BlobStore, new_folder: Callable[[], Path]) -> None:
     made.write(blob_store.files / "table", "table", 64 * MIB)
     with running_alone(new_folder(), "--cache-size", "8MiB", "--chunk-size", "1MiB") as node:
@@ -228,12 +232,14 @@ def test_alert_for_a_small_cache(prometheus: Prometheus, blob_store: BlobStore, 
         wait_for_alerts(prometheus, "peerd-small", SMALL_CACHE_ALERTS, lambda: [next(read) for _ in range(5)])
 
 
+@pytest.mark.system
 def test_alert_for_an_unmirrored_registry(prometheus: Prometheus, new_folder: Callable[[], Path]) -> None:
     with unmirrored_image(new_folder()) as options, running_alone(new_folder(), *options) as node:
         prometheus.scrape("peerd-bypassed", [node])
         wait_for_alerts(prometheus, "peerd-bypassed", UNMIRRORED_ALERTS)
 
 
+@pytest.mark.system
 def test_alerts_for_kept_content(prometheus: Prometheus, new_folder: Callable[[], Path]) -> None:
     folder, images = new_folder(), GatedRegistry()
     images.push("app", "1", image("app", [layer("app", 2 * MIB)]))
@@ -250,6 +256,7 @@ def test_alerts_for_kept_content(prometheus: Prometheus, new_folder: Callable[[]
             wait_for_alerts(prometheus, "peerd-keeping", KEEPING_ALERTS)
 
 
+@pytest.mark.system
 def test_alert_for_a_full_disk(prometheus: Prometheus, blob_store: BlobStore, new_folder: Callable[[], Path]) -> None:
     made.write(blob_store.files / "table", "table", 64 * MIB)
     with memory_disk(new_folder(), 2 * MIB) as disk, running_alone(new_folder(), "--cache-dir", str(disk)) as node:
@@ -269,6 +276,7 @@ def read_chunks(node: Node, blob_store: BlobStore) -> Iterator[bytes]:
             yield reply.body
 
 
+@pytest.mark.system
 def test_alert_for_wrong_filters(prometheus: Prometheus, blob_store: BlobStore, new_folder: Callable[[], Path]) -> None:
     urls = [f"{blob_store.url}/small-{number}" for number in range(5000)]
     for url in urls:
@@ -286,6 +294,7 @@ def test_alert_for_wrong_filters(prometheus: Prometheus, blob_store: BlobStore, 
         wait_for_alerts(prometheus, "peerd-lied-to", LIAR_ALERTS, read)
 
 
+@pytest.mark.system
 def test_alert_for_freezing_nodes(
     prometheus: Prometheus, blob_store: BlobStore, new_folder: Callable[[], Path]
 ) -> None:
@@ -331,6 +340,7 @@ def freezing_in_turn(nodes: Sequence[Node]) -> Iterator[None]:
         thread.join()
 
 
+@pytest.mark.system
 def test_alerts_for_an_exposed_listener_and_no_node(new_folder: Callable[[], Path]) -> None:
     """In a separate network, because the listener accepts everyone, and with a Prometheus that knows no other node."""
     with network() as own_network:

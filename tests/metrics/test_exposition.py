@@ -114,18 +114,21 @@ def families(nodes: list[Node], request: pytest.FixtureRequest) -> dict[str, Met
     }
 
 
+@pytest.mark.system
 def test_names_and_types(families: dict[str, Metric]) -> None:
     assert {name: family.type for name, family in families.items()} == {
         name: kind for name, (kind, _) in PROMISED.items()
     }
 
 
+@pytest.mark.system
 def test_metrics_have_samples_and_a_description(families: dict[str, Metric]) -> None:
     for family in families.values():
         assert family.samples or family.name == "peerd_unmirrored_bytes", family.name
         assert family.documentation.endswith("."), family.name
 
 
+@pytest.mark.system
 def test_labels(families: dict[str, Metric]) -> None:
     for name, (_, labels) in PROMISED.items():
         for sample in families[name].samples:
@@ -136,6 +139,7 @@ def test_labels(families: dict[str, Metric]) -> None:
                 assert value.isalnum() if allowed is None else value in allowed, (name, key, value)
 
 
+@pytest.mark.system
 def test_series_with_known_labels_exist_from_the_start(families: dict[str, Metric]) -> None:
     """Prometheus does not see an increase if a series starts at 1."""
     known = {
@@ -148,6 +152,7 @@ def test_series_with_known_labels_exist_from_the_start(families: dict[str, Metri
         assert {sample.labels[key] for sample in families[name].samples} == values, name
 
 
+@pytest.mark.system
 def test_labels_contain_no_private_data(nodes: list[Node]) -> None:
     for node in nodes:
         text = node.ask("/metrics/prometheus").body.decode()
@@ -164,6 +169,7 @@ def test_labels_contain_no_private_data(nodes: list[Node]) -> None:
             assert secret not in text
 
 
+@pytest.mark.system
 @pytest.mark.parametrize(
     ("accept", "media_type"),
     [
@@ -181,6 +187,7 @@ def test_version_of_the_format_is_one_that_the_client_accepts(nodes: list[Node],
     assert reply.headers["content-type"].startswith(media_type)
 
 
+@pytest.mark.system
 def test_promtool_accepts_the_metrics(nodes: list[Node]) -> None:
     assert promtool("check", "metrics", given=nodes[1].ask("/metrics/prometheus").body) == ""
 

@@ -18,10 +18,12 @@ SERIES = {
 }
 
 
+@pytest.mark.system
 def test_rules_are_valid() -> None:
     assert f"{len(rules())} rules found" in promtool("check", "rules", "--lint=all", "--lint-fatal", RULES)
 
 
+@pytest.mark.system
 def test_rules_pass_their_unit_tests() -> None:
     assert "SUCCESS" in promtool("test", "rules", TEST)
 

@@ -1,7 +1,11 @@
 """`/api/v1/events` of a real node: complete documents, first all of them, then each after a change."""
 
+import pytest
+
 from tests.support.events import MODELS, events_of
 from tests.support.nodes import Node
+
+pytestmark = pytest.mark.system
 
 
 def test_the_first_events_contain_the_load_of_other_nodes(nodes: list[Node]) -> None:

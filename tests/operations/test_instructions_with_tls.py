@@ -15,6 +15,8 @@ from tests.operations.images import NAME, GatedRegistry, layer
 from tests.support.certificates import certify
 from tests.support.nodes import Node
 
+pytestmark = pytest.mark.system
+
 
 @pytest.fixture(scope="module")
 def nodes(cluster: Cluster, new_folder: Callable[[], Path], images: GatedRegistry) -> list[Node]:

@@ -21,6 +21,8 @@ from tests.operations.images import MIB, NAME, GatedRegistry, image, layer, push
 from tests.support.blob_store import BlobStore
 from tests.support.nodes import Node
 
+pytestmark = pytest.mark.system
+
 NAMES = {"node-1", "node-2", "node-3"}
 
 

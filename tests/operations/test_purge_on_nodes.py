@@ -22,6 +22,8 @@ from tests.support.made import write
 from tests.support.nodes import Node, wait_until_agreed
 from tests.support.wire import Wire
 
+pytestmark = pytest.mark.system
+
 
 def held(node: Node) -> set[str]:
     """Return the cache keys of a node."""

@@ -18,6 +18,8 @@ from tests.support.hub import Hub
 from tests.support.nodes import Node, running_alone
 from tests.support.origin import Origin, file
 
+pytestmark = pytest.mark.system
+
 SCREENS = [
     Screen(name, width, height, dark)
     for name, width, height in (("wide", WIDE.width, WIDE.height), ("tablet", 820, 1100), ("phone", 390, 844))

@@ -15,6 +15,8 @@ from tests.helm.chart import Document, containers, environment, only, peerd_of, 
 from tests.platforms.platforms import FOLDER, PLATFORMS, Platform
 from tests.support.machine import machine
 
+pytestmark = pytest.mark.system
+
 HELM = {
     "gke": ("--kube-version", "v1.33.4-gke.1"),
     "k3s": ("--kube-version", "v1.33.4+k3s1"),

@@ -23,6 +23,8 @@ from tests.containerd.releases import containerd_1, containerd_2
 from tests.platforms.platforms import FOLDER, PLATFORMS, Platform
 from tests.support.machine import Machine, machine
 
+pytestmark = pytest.mark.system
+
 WITHOUT_CONFIG_PATH = [
     Platform("aks-before-1.22", Release(1, 6), "/etc/containerd/certs.d"),
     Platform("debian", Release(1, 6), "/etc/containerd/certs.d"),

@@ -23,6 +23,8 @@ from tests.support.oci import OciImage, build_image
 from tests.support.registry import PASSWORD, USER, Registry, running_registry
 from tests.support.waiting import becomes_true
 
+pytestmark = pytest.mark.system
+
 MIB = 1 << 20
 START_SECONDS_MAX = 30.0
 DOCUMENTED = {"aks", "containerd-2", "eks-containerd-2", "gke", "k3s", "kind", "rke2", "talos"}

@@ -35,6 +35,8 @@ from tests.content.core import (
 )
 from tests.content.faults import PEER_FAULTS, UPSTREAM_FAULTS, changed, consistent_liar
 
+pytestmark = pytest.mark.search
+
 SIZE_MAX = 40 * CHUNK
 EXAMPLES = int(os.environ.get("PEERD_READER_EXAMPLES") or 50)
 

@@ -31,6 +31,8 @@ from tests.support.nodes import end_node, is_ready
 from tests.support.program import Program
 from tests.support.wire import Wire
 
+pytestmark = pytest.mark.system
+
 PORT, ORIGIN_PORT, NODE_PORT = 8080, 8081, 5000
 PUBLIC = "93.184.216.34"
 """Exists only on the loopback interface of the network namespace."""

@@ -22,6 +22,8 @@ from tests.security.certificates import (
     running_cluster,
 )
 
+pytestmark = pytest.mark.system
+
 ATTEMPTS = 12
 
 

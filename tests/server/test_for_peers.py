@@ -171,6 +171,7 @@ async def test_parallel_clients_get_their_own_bytes(tls, file, seed):
     assert set(whole) == {True, False}
 
 
+@pytest.mark.system
 async def test_client_can_request_new_keys_during_a_response(file, tmp_path):
     """KeyUpdate (RFC 8446, section 4.6.3), which Python's clients cannot send: `K` is a command of s_client."""
     openssl = installed("openssl", "openssl")

@@ -23,6 +23,8 @@ from tests.support.needs import installed
 from tests.support.nodes import NO_CONTAINERD, NO_HUB, Node, end_node, is_ready
 from tests.support.program import Program
 
+pytestmark = pytest.mark.system
+
 IPV4 = "198.18.0.1"
 IPV6, OTHER_IPV6 = "2001:db8::1", "2001:db8::2"
 ADDRESSES = VALUES["peerd"]["addresses"]

@@ -28,6 +28,8 @@ from tests.server.serving import for_clients
 from tests.support.disks import disk
 from tests.support.seeds import SEED
 
+pytestmark = pytest.mark.system
+
 ROUNDS = int(os.environ.get("PEERD_PAUSE_ROUNDS") or 2)
 """Pauses per combination of file system, read-ahead and chunk size. `make soak` uses 20."""
 

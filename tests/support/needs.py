@@ -18,6 +18,9 @@ _SCRIPTS = Path(__file__).parents[2] / "scripts"
 _USERS_ENVIRONMENT = dict(os.environ)
 """Installations need the user's proxies and CAs, which tests replace."""
 
+is_unit_test = False
+"""Whether the running test has declared no other tier. It must then need nothing."""
+
 
 def unavailable(reason: str) -> NoReturn:
     """Skip the test, or fail it in CI. `reason` is one line that says what is missing and how to get it."""
@@ -28,6 +31,7 @@ def unavailable(reason: str) -> NoReturn:
 
 def need_root() -> None:
     """Continue only if this process may create namespaces and mount file systems."""
+    _check_tier("root")
     if os.geteuid() != 0:
         unavailable(
             "Namespaces, mounts, containerd, Docker and Podman need root: run `make test` as root, in root's own clone"
@@ -48,6 +52,7 @@ def need_user_namespaces() -> None:
 
 def installed(program: str, package: str) -> str:
     """The path of a program that comes with this Debian package."""
+    _check_tier(program)
     found = shutil.which(program, path=f"{os.environ.get('PATH', os.defpath)}:/usr/sbin:/sbin")
     if found is None:
         unavailable(f"{program} is not installed: install it (on Debian, the package {package})")
@@ -56,11 +61,17 @@ def installed(program: str, package: str) -> str:
 
 def installed_by(script: str, name: str) -> Path:
     """The folder with the programs of `name`, which this script in `scripts/` installs on first use."""
+    _check_tier(name)
     run = _run(str(_SCRIPTS / script), name)
     assert run.returncode == 0, run.stderr
     if not run.stdout:
         unavailable(run.stderr.splitlines()[-1])
     return Path(run.stdout.strip())
+
+
+def _check_tier(need: str) -> None:
+    if is_unit_test:
+        pytest.fail(f"A unit test cannot use {need}: mark it with @pytest.mark.system")
 
 
 @cache

@@ -2,8 +2,12 @@
 
 from pathlib import Path
 
+import pytest
+
 from tests.support.blob_store import BlobStore
 from tests.support.nodes import running_nodes, wait_until_agreed
+
+pytestmark = pytest.mark.system
 
 CHUNK, CHUNKS = 64 << 10, 256
 

@@ -36,7 +36,7 @@ from peerd_gossip.transport.grpc_transport import EXCHANGE, GREET, REFUSALS_MAX
 from tests.gossip.mutations import mutated
 from tests.gossip.nodes import Until
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.system
 
 MUTANTS = 10_000
 KEYS = [key_hash(str(i)) for i in range(50)]

@@ -18,7 +18,7 @@ from peerd_gossip.transport.channels import Channels
 from peerd_gossip.transport.grpc_transport import CONNECTIONS_MAX, EXCHANGE, GREET, MEMBER_CALLS_MAX
 from tests.gossip.nodes import Authority, Until, alive, node
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.system
 
 HOST = "127.0.0.1"
 SECONDS_MAX = 60

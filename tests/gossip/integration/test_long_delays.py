@@ -13,7 +13,7 @@ from tests.gossip.nodes import INCARNATIONS, Authority, Until
 from tests.support.ports import free_port
 from tests.support.slow_line import slow_line
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.system
 
 ROUND_TRIP_S = 0.5
 BLOB = key_hash("blob")

@@ -38,6 +38,8 @@ from tests.gossip.nodes import Until, alive, refused
 from tests.support.needs import installed
 from tests.support.nodes import running_alone
 
+pytestmark = pytest.mark.system
+
 INCARNATIONS = itertools.count(int(time.time() * 1000))
 KEY = base64.b64encode(bytes(range(32))).decode()
 BLOB = key_hash("blob")

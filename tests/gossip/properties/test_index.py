@@ -15,7 +15,7 @@ from peerd_gossip.filters.rows import FRESH_MAX, RowTable
 from peerd_gossip.member import MemberId
 from tests.gossip.filters import may_hold
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.search
 
 _RNG = random.Random(5)
 UNIVERSE = [_RNG.getrandbits(64) for _ in range(60)]

@@ -18,7 +18,7 @@ from peerd_gossip.replication.messages import Message, decode_frame, encode_fram
 from peerd_gossip.replication.replicator import Replica
 from peerd_gossip.replication.store import FilterStore
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.search
 
 REPLICAS = 4
 _RNG = random.Random(11)

@@ -30,6 +30,8 @@ from tests.support.oci import OciImage, image_of, random_layer
 from tests.support.seeds import SEED
 from tests.support.tables import Figures
 
+pytestmark = pytest.mark.search
+
 PULLS = int(os.environ.get("PEERD_CHAOS_PULLS") or 24)
 """100 with `make soak`."""
 

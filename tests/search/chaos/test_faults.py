@@ -3,9 +3,12 @@
 import signal
 
 import httpx
+import pytest
 
 from tests.support.blob_store import BlobStore
 from tests.support.ports import listens
+
+pytestmark = pytest.mark.search
 
 
 def test_killed_blob_store_refuses_connections(blob_store: BlobStore) -> None:

@@ -18,6 +18,8 @@ from tests.support.made import content, write
 from tests.support.nodes import INSECURE, Node, joining, start_node
 from tests.support.tables import Figures
 
+pytestmark = pytest.mark.search
+
 SECONDS = float(os.environ.get("PEERD_MISTAKES_SECONDS") or 15)
 """120 with `make soak`."""
 

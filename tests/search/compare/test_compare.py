@@ -48,6 +48,7 @@ def played(request: pytest.FixtureRequest) -> Iterator[Played]:
             yield results
 
 
+@pytest.mark.search
 @for_each_seed(SEEDS, "pulls")
 def test_all_differences_are_intended(played: Played, seed: int) -> None:
     if unintended := played[seed].result():

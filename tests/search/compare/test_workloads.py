@@ -53,6 +53,7 @@ def played() -> Iterator[Played]:
         yield results
 
 
+@pytest.mark.search
 @pytest.mark.xdist_group("workloads")
 @pytest.mark.parametrize("seed", SEEDS)
 def test_costs_are_within_the_allowances(played: Played, seed: int) -> None:

@@ -20,6 +20,8 @@ from tests.support.nodes import Node, running_alone
 from tests.support.seeds import SEED
 from tests.support.wire import Reply
 
+pytestmark = pytest.mark.search
+
 INTERRUPTED_MIN = int(os.environ.get("PEERD_CRASH_FILLS") or 100)
 """Minimum number of interrupted downloads that leave some of their chunks."""
 

@@ -29,7 +29,7 @@ from tests.content.core import pattern
 from tests.search.crash.disk import SECTOR_BYTES, Disk
 from tests.support.clock import Clock
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.search
 
 EXAMPLES = int(os.environ.get("PEERD_POWER_EXAMPLES") or 30)
 """Number of hypothesis examples; 600 with `make soak`."""

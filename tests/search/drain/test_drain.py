@@ -22,6 +22,8 @@ from tests.support.seeds import SEED
 from tests.support.tables import Figures
 from tests.support.wire import End, Wire
 
+pytestmark = pytest.mark.search
+
 ROUNDS = int(os.environ.get("PEERD_DRAIN_ROUNDS") or 6)
 """How often the node is stopped; `make soak` uses 200. Each round takes about 5 s on two busy cores."""
 

@@ -22,6 +22,8 @@ from tests.support.program import Program
 from tests.support.tables import Figures
 from tests.support.wire import End, Wire
 
+pytestmark = pytest.mark.search
+
 SECONDS = float(os.environ.get("PEERD_HANDOVER_SECONDS") or 4)
 """How long clients read; `make soak` uses 60."""
 

@@ -25,6 +25,8 @@ from tests.support import yaml_texts
 from tests.support.made import digest_of
 from tests.support.seeds import SEED
 
+pytestmark = pytest.mark.search
+
 TEXT = (Path(__file__).parents[3] / "openapi" / "peerd.yaml").read_text()
 ENDLESS = "/api/v1/events"
 OPERATIONS = [

@@ -14,6 +14,8 @@ from tests.search.fuzz.requests import Conversation, conversations
 from tests.support import yaml_texts
 from tests.support.seeds import SEED
 
+pytestmark = pytest.mark.search
+
 ANSWERED_WITHIN_SECONDS = 20.0
 QUIET_SECONDS = 0.05
 """How long to wait for a response if the request may be incomplete."""

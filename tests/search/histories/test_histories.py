@@ -36,7 +36,7 @@ def play(*options: str) -> subprocess.CompletedProcess[str]:
     return subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
 
 
-@pytest.mark.slow
+@pytest.mark.search
 @pytest.mark.timeout(900)
 def test_rules_hold_after_each_step() -> None:
     ran = play("--count", "30")
@@ -44,7 +44,7 @@ def test_rules_hold_after_each_step() -> None:
     assert ran.stdout.startswith("30 histories")
 
 
-@pytest.mark.slow
+@pytest.mark.search
 @pytest.mark.parametrize("fault", FOUND_BY)
 def test_old_fault_is_found(fault: str) -> None:
     """`make histories-with-faults` tries all faults, with generated histories."""
@@ -52,7 +52,7 @@ def test_old_fault_is_found(fault: str) -> None:
     assert (ran.returncode, ran.stdout[:7]) == (1, f"rule {FAULTS[fault].rule}:"), ran.stdout + ran.stderr
 
 
-@pytest.mark.slow
+@pytest.mark.search
 @pytest.mark.timeout(900)
 def test_histories_that_once_failed() -> None:
     ran = play(*(f"--example={name}" for name in EXAMPLES), "--no-shrinking")

@@ -24,6 +24,8 @@ from tests.support.registry import running_registry
 from tests.support.seeds import SEED
 from tests.support.tables import Figures
 
+pytestmark = pytest.mark.search
+
 SECONDS = float(os.environ.get("PEERD_LEAKS_SECONDS") or 30)
 """Time after the warm-up; 300 with `make soak`."""
 

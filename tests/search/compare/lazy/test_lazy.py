@@ -20,6 +20,8 @@ from tests.search.compare.lazy.machines import running_machines
 from tests.search.compare.lazy.rules import differences
 from tests.search.compare.lazy.situations import Situation, situation
 
+pytestmark = pytest.mark.search
+
 SEEDS = [int(seed) for seed in os.environ.get("PEERD_COMPARE_SEEDS", "").split()] or [
     *range(1, 29),
     547135753,
