@@ -107,7 +107,6 @@ def test_swagger_ui_is_unmodified(root: Path) -> None:
 
 
 @pytest.mark.system
-@pytest.mark.system
 def test_browser_without_network_displays_all_operations(served: Any, document: dict[str, Any], tmp_path: Path) -> None:
     chromium = shutil.which("chromium-browser") or shutil.which("google-chrome") or installed("chromium", "chromium")
     log = tmp_path / "net.json"

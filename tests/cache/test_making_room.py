@@ -124,7 +124,6 @@ async def test_cached_reads_do_not_wait_for_the_disk(tmp_path: Path, monkeypatch
 
 
 @pytest.mark.system
-@pytest.mark.system
 async def test_cache_on_a_smaller_disk_keeps_the_latest_file(tmp_path: Path) -> None:
     """Nodes that run from memory have a small tmpfs, far smaller than the default of --cache-size."""
     disk_bytes, file_bytes = 24 << 20, 10 << 20

@@ -17,7 +17,7 @@ from tests.support.registry import AUTHORIZATION, Registry
 from tests.support.tables import Figures
 from tests.upstream.registry import write_auths
 
-pytestmark = [pytest.mark.system, pytest.mark.system]
+pytestmark = pytest.mark.system
 
 PERMITTED_CLIENTS = ("a user", "another user")
 NODES = 3

@@ -13,7 +13,7 @@ from tests.support.oci import MANIFEST
 from tests.support.origin import always, file
 from tests.upstream.conversation import response
 
-pytestmark = [pytest.mark.system, pytest.mark.system]
+pytestmark = pytest.mark.system
 
 
 def restart(node: Node) -> None:

@@ -10,7 +10,7 @@ from tests.support.oci import OciImage, build_image
 from tests.support.registry import AUTHORIZATION
 from tests.upstream.registry import write_auths
 
-pytestmark = [pytest.mark.system, pytest.mark.system]
+pytestmark = pytest.mark.system
 
 REPOSITORY = "team/secret"
 LAYER_BYTES = 2_000_000

@@ -11,7 +11,7 @@ from tests.support import made
 from tests.support.nodes import Node, running_alone, running_nodes, wait_until_agreed
 from tests.support.registry import AUTHORIZATION, Registry
 
-pytestmark = [pytest.mark.system, pytest.mark.system]
+pytestmark = pytest.mark.system
 
 NewFolder = Callable[[], Path]
 

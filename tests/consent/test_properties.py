@@ -13,7 +13,7 @@ import pytest
 from tests.consent.world import OUTAGES, TROUBLES, Request, World, running_world
 from tests.support.nodes import Node, running_nodes
 
-pytestmark = [pytest.mark.search, pytest.mark.system]
+pytestmark = pytest.mark.search
 
 SEEDS = os.environ.get("PEERD_CONSENT_SEEDS", "1 2").split()
 STEPS = int(os.environ.get("PEERD_CONSENT_STEPS", "300"))

@@ -21,7 +21,7 @@ from tests.support.made import content
 from tests.support.nodes import Node, running_alone
 from tests.support.origin import Origin, file
 
-pytestmark = [pytest.mark.system, pytest.mark.system]
+pytestmark = pytest.mark.system
 
 
 @pytest.fixture(scope="module")

@@ -21,7 +21,7 @@ from tests.support.nodes import INSECURE, Node, end_node, joining, running_nodes
 from tests.support.registry import AUTHORIZATION, PASSWORD, USER, Registry, running_registry
 from tests.support.wire import Wire
 
-pytestmark = [pytest.mark.system, pytest.mark.system]
+pytestmark = pytest.mark.system
 
 PUBLIC, PRIVATE, MODEL = "open.test/app:1", "closed.test/app:1", "hf://org/model"
 IMAGES = {name: image(name, [layer(name, 2 * MIB)]) for name in (PUBLIC, PRIVATE, "open.test/other:1")}

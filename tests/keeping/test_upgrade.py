@@ -19,7 +19,7 @@ from tests.support.origin import Origin, always, file
 from tests.upstream.conversation import Asked, Wire, response
 from tests.upstream.registry import write_auths
 
-pytestmark = [pytest.mark.system, pytest.mark.system]
+pytestmark = pytest.mark.system
 
 RELEASES = {"0.3.0": "13c56dbf", "0.4.0": "fe0654bf"}
 

@@ -18,7 +18,7 @@ from tests.support.forked import forked_peerd
 from tests.support.nodes import Node, running_alone, running_nodes
 from tests.support.origin import file
 
-pytestmark = [pytest.mark.system, pytest.mark.system]
+pytestmark = pytest.mark.system
 
 
 @pytest.fixture

@@ -62,7 +62,6 @@ def test_failure_to_open_a_file_in_memory_is_an_os_error(monkeypatch: pytest.Mon
 
 
 @pytest.mark.system
-@pytest.mark.system
 def test_nodes_with_serf_share_a_small_file_over_tls(
     tmp_path: Path, origin: Origin, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -27,7 +27,6 @@ async def manifest(asked: Asked, wire: Wire) -> None:
 
 
 @pytest.mark.system
-@pytest.mark.system
 def test_slow_registry_is_asked_once_for_all_nodes(cluster: Cluster, origin: Origin) -> None:
     nodes = cluster(4, "--registry", f"reg.test={origin.url}")
     origin.at(PATH, manifest)

@@ -112,7 +112,6 @@ async def test_chain(open_source, tmp_path: Path, case: str) -> None:
 
 
 @pytest.mark.system
-@pytest.mark.system
 def test_go_agrees(tmp_path: Path) -> None:
     for case, chain in (ACCEPTED | REFUSED).items():
         write(chain, tmp_path / case)

@@ -15,7 +15,7 @@ from tests.support.registry import AUTHORIZATION, Registry
 from tests.upstream.reading import content, fetch
 from tests.upstream.registry import write_auths
 
-pytestmark = [pytest.mark.system, pytest.mark.system]
+pytestmark = pytest.mark.system
 
 DATA = random.Random(3).randbytes(2 * 1024 * 1024 + 5)
 MEDIA_TYPE = "application/vnd.oci.image.manifest.v1+json"

@@ -11,7 +11,7 @@ from app.errors import ContentChanged, ContentUnknown
 from tests.support.blob_store import BlobStore
 from tests.upstream.reading import content, fetch
 
-pytestmark = [pytest.mark.system, pytest.mark.system]
+pytestmark = pytest.mark.system
 
 DATA = random.Random(4).randbytes(3 * 1024 * 1024 + 11)
 SEED = 20_250_701

@@ -169,7 +169,6 @@ async def test_slow_response_does_not_time_out(open_source) -> None:
 
 
 @pytest.mark.system
-@pytest.mark.system
 async def test_disconnected_server_times_out_early() -> None:
     """The second request uses the first one's connection, because no new one could be opened."""
     with network() as net, ThreadPoolExecutor(1) as executor:
