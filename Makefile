@@ -75,15 +75,13 @@ soak: export PEERD_MISTAKES_SECONDS ?= 120
 soak: export PEERD_DRAIN_ROUNDS ?= 200
 soak: export PEERD_HANDOVER_SECONDS ?= 60
 soak: export PEERD_LEAKS_SECONDS ?= 300
-soak: export PEERD_LAYER_MIB ?= 1024
 soak: export PEERD_SIMULATION_MEMBERS ?= 200
-soak: export PEERD_PAUSE_ROUNDS ?= 20
 soak: export PEERD_CONSENT_SEEDS ?= $(shell seq -s ' ' 1 9)
 soak: export PEERD_COMPARE_SEEDS ?= $(shell seq -s ' ' 1 300)
 soak: export PEERD_SWARM_SEEDS ?= $(shell seq -s ' ' 1 25)
 soak: $(VENV)/.installed-transformers  ## Run the fault tests with their full counts, which takes an hour
 	scripts/test_requirements.sh python3-torch
-	$(BIN)/python -m pytest --verbose --hypothesis-seed=$(PEERD_TEST_SEED) $(SOAK)
+	PEERD_TEST_SOAK=1 $(BIN)/python -m pytest --verbose --hypothesis-seed=$(PEERD_TEST_SEED) $(SOAK)
 
 compare: $(VENV)/.installed-dev  ## Compare pulls and overlaybd's reads with and without peerd for 300 new seeds
 	PEERD_COMPARE_SEEDS="$$(seq $(COMPARE_FROM) $$(($(COMPARE_FROM) + 299)))" \

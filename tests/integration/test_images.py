@@ -1,7 +1,6 @@
 """skopeo copies images from a real registry through nodes, which can then serve them without the registry."""
 
 import hashlib
-import os
 import shutil
 from collections.abc import Callable
 from pathlib import Path
@@ -14,11 +13,12 @@ from tests.support.commands import skopeo
 from tests.support.nodes import Node, wait_until_agreed
 from tests.support.oci import Image, blobs_of, hash_of, make_image
 from tests.support.registry import Registry
+from tests.support.seeds import sized
 
 pytestmark = pytest.mark.system
 
-LAYER_BYTES = int(os.environ.get("PEERD_LAYER_MIB") or 256) << 20
-"""The size of the largest layer. `make soak` sets it to 1 GiB."""
+LAYER_BYTES = sized(256, soak=1024) << 20
+"""The size of the largest layer."""
 
 NAME = "team/large"
 

@@ -26,12 +26,12 @@ from tests.content.faults import send_corrupt
 from tests.server.responding import begin
 from tests.server.serving import for_clients
 from tests.support.disks import disk
-from tests.support.seeds import SEED
+from tests.support.seeds import SEED, sized
 
 pytestmark = pytest.mark.system
 
-ROUNDS = int(os.environ.get("PEERD_PAUSE_ROUNDS") or 2)
-"""Pauses per combination of file system, read-ahead and chunk size. `make soak` uses 20."""
+ROUNDS = sized(2, soak=20)
+"""Pauses per combination of file system, read-ahead and chunk size."""
 
 QUOTA = 16 << 20
 FILES = {"/read": pattern(7_000_000, 1), "/other": pattern(20 << 20, 2)}

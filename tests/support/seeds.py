@@ -1,8 +1,19 @@
-"""The seed of tests that decide at random: fixed, so that a commit's result does not depend on luck.
+"""The seed and the length of tests that decide at random.
 
-`make soak` sets a new one for each run.
+The seed is fixed, so that a commit's result does not depend on luck. `make soak` sets a new one for each run, and
+chooses the long form of each test.
 """
 
 import os
+from typing import TypeVar
 
 SEED = int(os.environ.get("PEERD_TEST_SEED") or 1)
+
+_IS_SOAK = os.environ.get("PEERD_TEST_SOAK") == "1"
+
+Size = TypeVar("Size")
+
+
+def sized(short: Size, *, soak: Size) -> Size:
+    """A count, a duration or a list of seeds: `short` in `make test`, and `soak` in `make soak`."""
+    return soak if _IS_SOAK else short
