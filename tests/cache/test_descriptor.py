@@ -17,6 +17,7 @@ from app.cache.entry import Entry
 from app.cache.layout import Meta
 from app.cache.open_file import OpenFile, nameless
 from app.content.key import ContentKey
+from tests.support.waiting import hold_until
 
 SECONDS_MAX = 20
 
@@ -57,7 +58,7 @@ def while_closing(held: list[OpenFile]) -> Iterator[None]:
 
     def slow_close(fd: int) -> None:
         begun.set()
-        assert may_end.wait(SECONDS_MAX)
+        hold_until(may_end)
         close(fd)
 
     with patch.object(descriptor.os, "close", slow_close), ThreadPoolExecutor(1) as thread:

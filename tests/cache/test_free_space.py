@@ -1,6 +1,5 @@
 """The cache leaves a part of its file system free (`--cache-min-free`)."""
 
-import asyncio
 import logging
 from dataclasses import dataclass
 from pathlib import Path
@@ -18,7 +17,7 @@ from app.content.key import ContentKey
 from app.settings.options import CacheOptions
 from app.settings.values import Reserve
 from tests.content.core import CHUNK, FakeSource, RunningCore, pattern, running_core
-from tests.server.serving import until
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.usefixtures("small_folios")
 
@@ -91,9 +90,7 @@ async def test_idle_cache_gives_way(tmp_path: Path, disk: SharedDisk, monkeypatc
     async with running_core(tmp_path, [FakeSource(data)], quota=GIB, min_free=FIFTH) as disk.core:
         await disk.core.cached(data, digest=Digest.of(data))
         disk.others = 690 * CHUNK
-        async with asyncio.timeout(20):
-            while disk.measure().free < 200 * CHUNK:
-                await asyncio.sleep(0.01)
+        await until(lambda: disk.measure().free >= 200 * CHUNK)
         assert disk.core.cache.used_bytes >= 100 * CHUNK
 
 

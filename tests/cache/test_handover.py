@@ -1,6 +1,5 @@
 """Two processes share a cache folder: the old owner still sends while the new one fetches and evicts."""
 
-import asyncio
 import os
 import threading
 import time
@@ -18,6 +17,7 @@ from app.content.byte_range import ByteRange
 from app.content.names import Name, Resolution
 from app.content.source import Sink, SourceKind
 from tests.content.core import CHUNK, Behaviour, FakeSource, good, pattern, running_core
+from tests.support.waiting import hold_until, until
 
 CHUNKS = 200
 QUOTA = 250 * CHUNK
@@ -115,7 +115,7 @@ async def test_chunk_fetched_by_both_owners_is_not_overwritten(tmp_path: Path) -
         for start in range(span.start, half, CHUNK // 8):
             sink.write(data[start : start + CHUNK // 8])
             time.sleep(0.03)  # Slow bytes are released immediately.
-        may_continue.wait(20)
+        hold_until(may_continue)
         good(_behaviour, data, ByteRange(half, span.stop), sink)
 
     async with AsyncExitStack() as old_process:
@@ -138,9 +138,7 @@ async def test_chunk_fetched_by_both_owners_is_not_overwritten(tmp_path: Path) -
             assert b"".join(part.read() for part in [first, *rest]) == data[:CHUNK]
             assert new_entry.present == 0
             await old_process.aclose()
-            async with asyncio.timeout(20):
-                while new_entry.is_shared:
-                    await asyncio.sleep(0.005)
+            await until(lambda: not new_entry.is_shared)
             new.flights._in_memory.clear()
             assert await new.read(content, new_entry) == data
             await new.settled()

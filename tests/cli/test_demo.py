@@ -21,7 +21,7 @@ from app.content.manifest_document import Platform
 from app.demo.image import Image, make_image
 from app.demo.registry import Registry
 from app.demo.steps import SentBlob, Step, Traffic, problems_in
-from tests.support.waiting import becomes_true
+from tests.support.waiting import wait_until
 from tests.support.wire import Wire
 
 MIB = 2**20
@@ -159,7 +159,7 @@ def test_nodes_end_with_the_demo(number: signal.Signals, tmp_path: Path) -> None
     log = tmp_path / "log"
     demo = start("--nodes", "2", "--keep", log=log)
     try:
-        assert becomes_true(lambda: "Stop:" in log.read_text() or demo.poll() is not None, 90), log.read_text()
+        wait_until(lambda: "Stop:" in log.read_text() or demo.poll() is not None, seconds=90, explain=log.read_text)
         assert demo.poll() is None, log.read_text()
         nodes = children(demo.pid)
         assert len(nodes) == 2
@@ -167,4 +167,4 @@ def test_nodes_end_with_the_demo(number: signal.Signals, tmp_path: Path) -> None
     finally:
         demo.send_signal(number)
     assert demo.wait(60) == (-number if number == signal.SIGKILL else 0)
-    assert becomes_true(lambda: not any(Path(f"/proc/{pid}").exists() for pid in nodes))
+    wait_until(lambda: not any(Path(f"/proc/{pid}").exists() for pid in nodes))

@@ -9,6 +9,7 @@ import pytest
 from app.cli.commands import selftest
 from tests.cli.conftest import Peerd
 from tests.conftest import Cluster
+from tests.support.nodes import AtLeast
 from tests.support.ports import free_port
 
 
@@ -24,14 +25,15 @@ def test_other_nodes_get_the_file_from_peers(peerd: Peerd, cluster: Cluster, opt
     assert run.exit_code == 0, run.output
     assert run.stdout.count("16.0 MiB from other nodes") == 2
     assert "Sharing works: 32.0 MiB came from other nodes." in run.stdout
-    received = [node.metric("peerd_received_bytes_total", source="peer") for node in nodes]
-    assert received[0] == 0
-    assert min(received[1:]) >= 16 << 20
-    assert [node.metric("peerd_cache_bytes") for node in nodes] == [0, 0, 0]
+    for node in nodes[1:]:
+        node.wait_for_metric("peerd_received_bytes_total", AtLeast(16 << 20), source="peer")
+    assert nodes[0].metric("peerd_received_bytes_total", source="peer") == 0
+    for node in nodes:
+        node.wait_for_metric("peerd_cache_bytes", 0)
     savings = json.loads(nodes[0].ask("/api/v1/savings").body)
     assert (savings["delivered_bytes"], savings["upstream_bytes"]) == (0, 0)
     assert nodes[0].metric("peerd_upstream_bytes_total") == 0
-    assert nodes[0].metric("peerd_received_bytes_total", source="upstream") == 16 << 20
+    nodes[0].wait_for_metric("peerd_received_bytes_total", 16 << 20, source="upstream")
 
 
 @pytest.mark.system
@@ -41,7 +43,7 @@ def test_containerd_that_does_not_use_the_node_is_reported(
     hosts = ("--hosts", "ghcr.io", "--hosts-dir", str(tmp_path), "--containerd-socket", str(tmp_path / "absent"))
     nodes = cluster(2, "--registry", option, *hosts)
     url = f"http://{nodes[0].netloc}"
-    nodes[0].program.wait_until(lambda: "does not ask this node" in nodes[0].program.log.read_text(), "the first check")
+    nodes[0].program.wait_for_log("does not ask this node")
     run = peerd("selftest", "--node", url, "--registry", option)
     assert "Sharing works" in run.stdout
     assert run.exit_code == 1

@@ -2,17 +2,15 @@
 
 import json
 import shlex
-import time
 import urllib.request
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-import pytest
-
 from tests.compose.daemon import Daemon
 from tests.support.commands import completed
 from tests.support.needs import installed
+from tests.support.waiting import wait_until
 
 ROOT = Path(__file__).parents[2]
 REGISTRY_PUBLISHED = "127.0.0.1:5500"
@@ -119,13 +117,12 @@ class Project:
         return {name: int(code) for name, code in zip(names, codes, strict=True)}
 
     def wait_until(self, holds: Callable[[], bool], reason_of_failure: Callable[[], str]) -> None:
-        """Poll until a condition holds. A timeout fails the test with the reason and the latest logs."""
-        deadline = time.monotonic() + HOLDS_WITHIN_SECONDS
-        while not holds():
-            if time.monotonic() > deadline:
-                reason = reason_of_failure()
-                pytest.fail(f"{reason}\n{self.compose('logs', '--no-color', '--tail=15')[-8000:]}")
-            time.sleep(0.5)
+        """`waiting.wait_until`, which shows the reason of a failure and the latest logs."""
+
+        def explain() -> str:
+            return f"{reason_of_failure()}\n{self.compose('logs', '--no-color', '--tail=15')[-8000:]}"
+
+        wait_until(holds, seconds=HOLDS_WITHIN_SECONDS, pause=0.5, explain=explain)
 
     def _health(self) -> str:
         """What the latest health checks of these containers have printed."""

@@ -6,6 +6,7 @@ from weakref import WeakSet
 import pytest
 
 from app.concurrency.single_flight import SingleFlight
+from tests.support.waiting import until
 
 
 async def test_concurrent_calls_share_one_request() -> None:
@@ -22,9 +23,7 @@ async def test_concurrent_calls_share_one_request() -> None:
         waiting = [tasks.create_task(flights.ask("k", ask)) for _ in range(10)]
         await asyncio.sleep(0)
         waiting[0].cancel()
-        async with asyncio.timeout(10):
-            while calls < 2:
-                await asyncio.sleep(0)
+        await until(lambda: calls >= 2)
         may_end.set()
         await asyncio.wait(waiting)
     assert [task.result() for task in waiting[1:]] == ["v"] * 9

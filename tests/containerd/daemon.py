@@ -6,7 +6,6 @@ import shutil
 import signal
 import subprocess
 import tempfile
-import time
 from pathlib import Path
 
 import pytest
@@ -15,8 +14,8 @@ from tests.containerd.network import Host
 from tests.containerd.releases import Programs, containerd_1
 from tests.support.commands import completed
 from tests.support.needs import need_root
+from tests.support.waiting import wait_until
 
-START_SECONDS_MAX = 20.0
 CALL_SECONDS_MAX = 120.0
 
 _CONFIG = """\
@@ -108,11 +107,12 @@ class Containerd:
                 stderr=subprocess.STDOUT,
                 env=self.programs.environ,
             )
-        deadline = time.monotonic() + START_SECONDS_MAX
-        while not self.socket.exists() or self.ctr("version", check=False).returncode != 0:
-            if time.monotonic() > deadline or self._process.poll() is not None:
-                pytest.fail(f"containerd did not start; its log says:\n{self.log()}")
-            time.sleep(0.05)
+        wait_until(self._responds, "containerd's start", pause=0.05, explain=self.log)
+
+    def _responds(self) -> bool:
+        assert self._process is not None
+        assert self._process.poll() is None, f"containerd did not start; its log says:\n{self.log()}"
+        return self.socket.exists() and self.ctr("version", check=False).returncode == 0
 
     def stop(self, with_signal: signal.Signals = signal.SIGTERM) -> None:
         if self._process is not None:

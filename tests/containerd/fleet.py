@@ -141,14 +141,15 @@ class Machine:
         return found
 
     def served(self) -> dict[str, float]:
-        """Bytes that the node has sent to its clients so far, by source."""
+        """Bytes that the node has sent to its clients so far, by source, once its transfers have ended."""
+        self.node.wait_until_idle()
         sources = ("cache", "containerd", "peer", "upstream")
         return {source: self.node.metric("peerd_served_bytes_total", source=source) for source in sources}
 
     def transferred(self) -> int:
         """Bytes of blobs that the node has sent in transfers that are still running."""
-        transfers = json.loads(self.node.ask("/api/v1/transfers").body)["transfers"]
-        return sum(one["done_bytes"] for one in transfers if one["state"] == "running" and one["kind"] == "blob")
+        running = [one for one in self.node.transfers() if one["state"] == "running"]
+        return sum(one["done_bytes"] for one in running if one["kind"] == "blob")
 
 
 @dataclass(frozen=True)

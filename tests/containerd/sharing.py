@@ -1,6 +1,5 @@
 """A node's core next to a content folder of containerd, without the daemon."""
 
-import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -14,6 +13,7 @@ from app.content.digest import Digest
 from app.content.key import ContentKey
 from app.settings import load_settings
 from tests.content.core import FakeSource, RunningCore, running_core
+from tests.support.waiting import until
 
 
 @asynccontextmanager
@@ -36,7 +36,6 @@ async def shared(
         assert entry is not None
         if verified:
             assert await it.cache.check(entry, 0)
-            async with asyncio.timeout(10):
-                while entry._file is not None and entry._file() is not None:
-                    await asyncio.sleep(0.001)  # The thread that hashed the chunk closes the file a moment later.
+            # The thread that hashed the chunk closes the file a moment later.
+            await until(lambda: entry._file is None or entry._file() is None)
         yield it, store, entry, file

@@ -61,9 +61,10 @@ def test_registry_with_its_own_folder_is_reported_until_it_is_gone(fleet: Fleet,
     image = pull_new_image(fleet, machine, registry, f"direct-{place}")
     node.program.wait_until(lambda: bool(findings(machine)), "reporting the bypass")
     size = len(image.blobs[image.layers[1]])
-    assert node.metric("peerd_registry_bypassed_bytes_total", registry=registry) == size
+    node.wait_for_metric("peerd_registry_bypassed_bytes_total", size, registry=registry)
     assert node.metric("peerd_bypassed_bytes_total") == size, "the pull of the base went through the node"
-    assert node.metric("peerd_findings", kind="bypass", verdict="failed") == node.metric("peerd_findings") == 1
+    node.wait_for_metric("peerd_findings", 1, kind="bypass", verdict="failed")
+    assert node.metric("peerd_findings") == 1
 
     line = f"failed   {registry} (1.0 MiB): downloads bypassed peerd: containerd reads {machine.mirrors / registry} instead"
     for where, words, code in (

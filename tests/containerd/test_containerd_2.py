@@ -89,7 +89,7 @@ def pull(machine: Machine, name: str, image: OciImage) -> None:
 
 def uploaded_bytes(fleet: Fleet) -> float:
     """Bytes that nodes have sent to each other so far."""
-    return sum(machine.node.metric("peerd_uploaded_bytes_total") for machine in fleet.machines)
+    return sum(machine.node.settled_metric("peerd_uploaded_bytes_total") for machine in fleet.machines)
 
 
 def test_second_and_third_pull_come_from_peers(fleet: Fleet) -> None:

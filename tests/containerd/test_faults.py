@@ -14,6 +14,7 @@ import pytest
 from tests.containerd.fleet import CREDENTIALS, REGISTRY_NAME, Fleet, Machine, running_fleet
 from tests.containerd.folders import flip
 from tests.support.disks import memory_disk
+from tests.support.nodes import AtLeast
 from tests.support.oci import OciImage, build_image
 from tests.support.tables import Figures
 
@@ -111,9 +112,8 @@ def frozen(machine: Machine) -> Iterator[None]:
 
 
 def test_no_fault(a: Machine, b: Machine, note: Note) -> None:
-    before = a.node.metric("peerd_uploaded_bytes_total")
-    seconds = b.pull(NAME)
-    assert a.node.metric("peerd_uploaded_bytes_total") - before >= 2 * LAYER_BYTES
+    with a.node.counting("peerd_uploaded_bytes_total", AtLeast(2 * LAYER_BYTES)):
+        seconds = b.pull(NAME)
     note(b, seconds)
 
 

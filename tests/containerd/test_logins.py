@@ -188,10 +188,9 @@ def test_pull_without_access_fails_as_without_peerd(puller: Puller, user: str | 
 
 def test_public_image_needs_no_login(puller: Puller) -> None:
     repository, image = publish(puller, "public", public=True)
-    before = puller.node.metric("peerd_request_duration_seconds_count", code="401")
-    puller.must_pull(image, repository, None)
-    assert puller.registry.asked(repository, "containerd/") == []
-    assert puller.node.metric("peerd_request_duration_seconds_count", code="401") == before
+    with puller.node.counting("peerd_request_duration_seconds_count", 0, code="401"):
+        puller.must_pull(image, repository, None)
+        assert puller.registry.asked(repository, "containerd/") == []
 
 
 def test_tokens_expire_during_pull(puller: Puller) -> None:

@@ -12,8 +12,10 @@ from app.cache.layout import Layout
 from tests.containerd.fleet import Fleet, Machine
 from tests.containerd.kubelet import pull_image
 from tests.support.needs import installed
+from tests.support.nodes import AtLeast
 from tests.support.oci import OciImage, build_image, image_of, layer, random_layer
 from tests.support.tables import Figures
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.system
 
@@ -90,12 +92,10 @@ def test_existing_image_is_shared_without_registry(fleet: Fleet, registry_state:
     record = Layout(a.cache_dir).consent(hashlib.sha256(str(image.target).encode()).hexdigest())
     a.node.program.wait_until(record.exists, "learning that the image is public")
     fleet.wait_until_advertised()
-    before = a.node.metric("peerd_uploaded_bytes_total")
     away = fleet.registry.program.stopped() if registry_state == "stopped" else fleet.registry.host.unplugged()
-    with away:
+    with a.node.counting("peerd_uploaded_bytes_total", AtLeast(10 * MIB)), away:
         b.pull(name)
     assert b.has(image)
-    assert a.node.metric("peerd_uploaded_bytes_total") - before >= 10 * MIB
     assert a.node.metric("peerd_corrupt_chunks_total") == 0
     kept = {content["digest"] for content in a.contents() if content["source"] != "containerd"}
     assert not kept & {str(digest) for digest in image.digests}, "A has no second copy"
@@ -135,4 +135,4 @@ def test_deleted_image_is_withdrawn(fleet: Fleet, figures: Figures) -> None:
     before = fleet.registry.sent(image)
     b.pull(name)
     assert b.has(image)
-    assert fleet.registry.sent(image) - before >= 2 * MIB, "B gets the image from the registry"
+    wait_until(lambda: fleet.registry.sent(image) - before >= 2 * MIB, "B gets the image from the registry")

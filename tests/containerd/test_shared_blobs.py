@@ -17,6 +17,7 @@ from app.content.source import Content, SourceKind, Stat
 from app.errors import Unobtainable
 from tests.containerd.sharing import shared
 from tests.content.core import CHUNK, UPSTREAM, pattern, read
+from tests.support.waiting import WITHIN_SECONDS
 
 MIB = 1 << 20
 
@@ -97,7 +98,7 @@ async def test_corrupt_blob_without_other_source_fails(tmp_path: Path) -> None:
         file.write_bytes(bytes(len(data)))
         it.clock.now += TRUST_SECONDS
         with pytest.raises(Unobtainable):
-            async with asyncio.timeout(5):
+            async with asyncio.timeout(WITHIN_SECONDS):
                 await it.read(content, entry)
         await it.assert_nothing_is_left_behind()
 

@@ -11,7 +11,7 @@ import pytest
 
 from app.content.digest import Digest
 from tests.containerd.daemon import Containerd
-from tests.support.nodes import Node, running_nodes
+from tests.support.nodes import AtLeast, Node, running_nodes
 from tests.support.oci import OciImage, build_image
 from tests.support.ports import free_port
 
@@ -69,7 +69,7 @@ def test_image_larger_than_cache(site: Site) -> None:
             assert node.ask(blob("large", digest)).body == image.blobs[digest]
         assert node.ask(blob("large", image.foreign)).status == 404, "the other platform's manifest does not exist"
         assert node.metric("peerd_corrupt_chunks_total") == 0
-    assert site.holder.metric("peerd_uploaded_bytes_total") >= 12 * MIB
+    site.holder.wait_for_metric("peerd_uploaded_bytes_total", AtLeast(12 * MIB))
 
 
 def test_image_deleted_during_download(site: Site) -> None:

@@ -17,6 +17,7 @@ from app.errors import DigestMismatch
 from tests.containerd.daemon import Containerd
 from tests.containerd.releases import with_each_release
 from tests.support.oci import random_layer
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.system, with_each_release]
 
@@ -79,11 +80,10 @@ async def test_pulls_are_noticed_without_listing_again_and_again(
     monkeypatch.setattr(snapshots, "BUSY_SECONDS", 0.0)
     methods: list[str] = []
     monkeypatch.setattr("app.containerd.store.api.stub", lambda *given: methods.append(given[-1]) or stub(*given))
-    async with Snapshots(containerd.socket, containerd.namespace) as api, asyncio.timeout(60):
+    async with Snapshots(containerd.socket, containerd.namespace) as api:
         for command, expected in (("ls", False), ("prepare", True), ("rm", False)):
             await asyncio.to_thread(containerd.ctr, "snapshots", command, *["extract-1 sha256:0"] * (command != "ls"))
-            while await api.is_pulling() != expected:
-                await asyncio.sleep(0.01)
+            await until(api.is_pulling, holds=lambda is_pulling, expected=expected: is_pulling == expected)
             for _ in range(20):
                 assert await api.is_pulling() == expected
                 await asyncio.sleep(0.01)

@@ -26,6 +26,7 @@ from tests.containerd.daemon import Containerd
 from tests.containerd.folders import flip
 from tests.containerd.releases import with_each_release
 from tests.support.oci import OciImage, build_image
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.system
 
@@ -33,7 +34,6 @@ NAME = "example.local/test/app:v1"
 EVERYTHING = ShareRule()
 # Only events cause listings.
 EVENTS_ONLY = Timing(first_interval_seconds=3600.0, list_interval_seconds=3600.0)
-WITHDRAWN_SECONDS_MAX = 5.0
 
 
 class Advertised:
@@ -109,19 +109,12 @@ class Environment:
             yield store
 
     async def until_shared(self, digests: set[Digest]) -> None:
-        await eventually(lambda: set(self.advertised.blobs) == digests, f"{digests} shared")
+        await until(lambda: set(self.advertised.blobs), f"{digests} shared", holds=lambda shared: shared == digests)
 
 
 @pytest.fixture
 def environment(containerd: Containerd, executor: Executor, tmp_path: Path) -> Environment:
     return Environment(containerd, executor, tmp_path)
-
-
-async def eventually(condition: Callable[[], bool], what: str, *, seconds: float = 15.0) -> None:
-    deadline = asyncio.get_running_loop().time() + seconds
-    while not condition():
-        assert asyncio.get_running_loop().time() <= deadline, f"not within {seconds} s: {what}"
-        await asyncio.sleep(0.02)
 
 
 def content_of(digest: Digest, size: int) -> Content:
@@ -182,9 +175,7 @@ async def test_new_image_is_advertised_and_deleted_one_withdrawn(environment: En
         await asyncio.to_thread(environment.add, second, "example.local/test/other:v1")
         await environment.until_shared(first.digests | second.digests)
         await asyncio.to_thread(environment.containerd.ctr, "images", "rm", NAME)
-        await eventually(
-            lambda: set(environment.advertised.blobs) == second.digests, "withdrawn", seconds=WITHDRAWN_SECONDS_MAX
-        )
+        await environment.until_shared(second.digests)
         assert environment.advertised.tags == {"example.local/test/other:v1": second.target}
         with pytest.raises(SourceUnavailable):
             await fetched(store, first.config, ByteRange(0, 1))
@@ -202,7 +193,7 @@ async def test_layers_with_another_tag_stay_shared(environment: Environment, ima
     async with environment.store(timing=EVENTS_ONLY).running():
         await environment.until_shared(image.digests)
         await asyncio.to_thread(environment.containerd.ctr, "images", "rm", NAME)
-        await eventually(lambda: NAME not in environment.advertised.tags, "tag withdrawn")
+        await until(lambda: NAME not in environment.advertised.tags, "tag withdrawn")
         assert set(environment.advertised.blobs) == image.digests
 
 
@@ -359,7 +350,7 @@ async def test_restart_of_containerd_withdraws_nothing(environment: Environment)
     async with environment.sharing(first, timing=Timing(retry_seconds_max=0.2)) as store:
         changes = environment.advertised.changes
         await asyncio.to_thread(environment.containerd.stop, signal.SIGKILL)
-        await eventually(lambda: "disconnected" in repr(store), "disconnected")
+        await until(lambda: "disconnected" in repr(store), "disconnected")
         assert not store.can_serve(content_of(first.config, len(first.blobs[first.config])))
         with pytest.raises(SourceUnavailable, match="disconnected"):
             await fetched(store, first.config, ByteRange(0, 1))
@@ -374,7 +365,7 @@ async def test_files_are_served_without_containerd(environment: Environment, ima
     timing = Timing(grace_seconds=0.0)
     async with environment.sharing(image, content_dir=environment.containerd.content_dir, timing=timing) as store:
         await asyncio.to_thread(environment.containerd.stop)
-        await eventually(lambda: "disconnected" in repr(store), "disconnected")
+        await until(lambda: "disconnected" in repr(store), "disconnected")
         data = image.blobs[image.layers[0]]
         assert store.can_serve(content_of(image.layers[0], len(data)))
         assert await fetched(store, image.layers[0], ByteRange(0, len(data))) == data

@@ -4,7 +4,6 @@ import asyncio
 import gc
 import os
 import random
-import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import aclosing, asynccontextmanager, contextmanager
@@ -38,6 +37,7 @@ from app.reading.reader import Reader, Reading
 from app.reading.replaced import Replaced
 from app.settings.values import Reserve
 from tests.support.clock import Clock
+from tests.support.waiting import until, wait_until
 
 CHUNK = 1024
 UPSTREAM = FileAtUrl("http://upstream.test/file")
@@ -115,9 +115,7 @@ class RunningCore:
 
     async def settled(self) -> None:
         """Wait until all tasks and fetches have ended."""
-        async with asyncio.timeout(20):
-            while len(self.tasks) or len(self.flights):
-                await asyncio.sleep(0.001)
+        await until(lambda: (len(self.tasks), len(self.flights)), "no tasks and flights", holds=lambda n: n == (0, 0))
 
     async def assert_nothing_is_left_behind(self) -> None:
         await self.settled()
@@ -219,10 +217,11 @@ def no_file_left_open() -> Iterator[None]:
         before = set(os.listdir("/proc/self/fd"))
         yield
         # A thread releases its last references shortly after it has reported its result.
-        deadline = time.monotonic() + 10
-        while (left := set(os.listdir("/proc/self/fd")) - before) and time.monotonic() < deadline:
-            time.sleep(0.005)
-        assert not left, [os.readlink(f"/proc/self/fd/{fd}") for fd in left if os.path.lexists(f"/proc/self/fd/{fd}")]
+        wait_until(
+            lambda: [os.path.realpath(f"/proc/self/fd/{fd}") for fd in set(os.listdir("/proc/self/fd")) - before],
+            "no file left open",
+            holds=lambda left: not left,
+        )
     finally:
         gc.enable()
 

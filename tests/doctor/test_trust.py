@@ -88,11 +88,8 @@ def test_node_of_another_ca_distrusts_all_members(nodes: list[Node], options: li
 
 def test_distrusted_members_are_logged_once(nodes: list[Node]) -> None:
     program = nodes[GOOD].program
-
-    def warnings() -> list[str]:
-        return [line for line in program.log.read_text().splitlines() if "no gossip with " in line]
-
-    program.wait_until(lambda: len(warnings()) == 2, "logging both members")
+    warnings = program.wait_for_log("no gossip with ", count=2)
+    assert len(warnings) == 2
     for name, reason in (("node-2", "was issued by another CA"), ("node-3", "is refused: certificate has expired")):
         assert [
             line for line in warnings() if f"no gossip with {name} at " in line and f"its certificate {reason};" in line

@@ -15,6 +15,7 @@ from app.doctor.watch import MirroringFaults, MirroringWatch
 from app.observability.metrics import Metrics
 from app.settings import load_settings
 from tests.containerd.daemon import Containerd
+from tests.support.waiting import until
 
 CHECKS = {
     "a fault at the start is reported immediately": ("F", "F"),
@@ -61,9 +62,7 @@ async def test_fault_is_reported_until_advice_is_followed(
         return metrics.registry.get_sample_value("peerd_mirror_faults", {"reason": "config_path"})
 
     async def logged(text: str) -> str:
-        async with asyncio.timeout(30):
-            while text not in caplog.text:
-                await asyncio.sleep(0.01)
+        await until(lambda: text in caplog.text)
         return caplog.messages[-1]
 
     bypasses = Bypasses(settings.hosts, metrics.count_bypassed)

@@ -2,7 +2,7 @@
 
 import asyncio
 from collections import Counter
-from collections.abc import AsyncIterator, Callable, Iterator
+from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field, replace
 from pathlib import Path
@@ -17,6 +17,7 @@ from app.content.location import Location
 from app.content.source import Content, Offer, Sink, SourceKind, Stat
 from app.fetching import background
 from tests.content.core import CHUNK, SIGNED, UPSTREAM, InRuns, RunningCore, pattern, running_core
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.usefixtures("fast_link")
 
@@ -85,11 +86,6 @@ async def running_node(folder: Path) -> AsyncIterator[Node]:
     node = Node()
     async with running_core(folder, [InRuns(node)], prefetch=True) as node.core, asyncio.timeout(20):
         yield node
-
-
-async def until(condition: Callable[[], object]) -> None:
-    while not condition():
-        await asyncio.sleep(0.001)
 
 
 def leave_the_link(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:

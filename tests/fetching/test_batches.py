@@ -15,6 +15,7 @@ from app.cache.open_file import DataFile
 from app.content.byte_range import ByteRange
 from app.content.source import Content, Sink, SourceKind, Want
 from tests.content.core import CHUNK, Behaviour, FakeSource, InRuns, RunningCore, ignores_ranges, pattern, running_core
+from tests.support.waiting import hold_until
 
 pytestmark = pytest.mark.usefixtures("fast_link")
 
@@ -33,7 +34,7 @@ class Peer(FakeSource):
         for start in range(0, span.stop, CHUNK):
             sink.expect_checksum(checksum_of(data[start : start + CHUNK]))
         sink.write(data[:PAUSE])
-        self.may_go_on.wait(20)
+        hold_until(self.may_go_on)
         sink.write(data[PAUSE : span.stop])
         self.has_ended.set()
 

@@ -33,6 +33,7 @@ from app.fetching.flights import IN_MEMORY_CHUNKS
 from app.fetching.hosts import PREFETCHES
 from tests.content.core import CHUNK, Behaviour, FakeSource, dies, good, ignores_ranges, pattern, read, running_core
 from tests.content.faults import consistent_liar, honest, says_no_checksum
+from tests.support.waiting import hold_until, until
 
 DATA = pattern(6 * CHUNK + 100)
 
@@ -43,7 +44,7 @@ def sends_wrong_bytes_and_waits(may_end: threading.Event):
     def then(behaviour, data, span, sink) -> None:
         sink.expect_checksum(checksum_of(b"something else"))
         sink.write(bytes(len(span) - 1))
-        may_end.wait(10)
+        hold_until(may_end)
         raise SourceUnavailable("gone")
 
     return then
@@ -124,8 +125,7 @@ async def test_cancelled_reader_does_not_affect_others(tmp_path: Path) -> None:
         content, entry = core.content(DATA)
         leaving = asyncio.create_task(core.read(content, entry))
         remaining = asyncio.create_task(core.read(content, entry))
-        while not upstream.fetched:
-            await asyncio.sleep(0)
+        await until(lambda: upstream.fetched)
         leaving.cancel()
         with pytest.raises(asyncio.CancelledError):
             await leaving
@@ -141,8 +141,7 @@ async def test_chunk_of_a_cancelled_reader_is_cached(tmp_path: Path) -> None:
     async with running_core(tmp_path, [upstream]) as core:
         content, entry = core.content(DATA)
         leaving = asyncio.create_task(core.read(content, entry, ByteRange(0, 10)))
-        while not upstream.fetched:
-            await asyncio.sleep(0)
+        await until(lambda: upstream.fetched)
         leaving.cancel()
         with pytest.raises(asyncio.CancelledError):
             await leaving
@@ -254,8 +253,7 @@ async def test_next_fetch_does_not_overwrite_bytes_being_sent(tmp_path: Path) ->
             await core.settled()
             peers.behaviours, upstream.behaviours = [Behaviour(sends_wrong_bytes_and_waits(may_end))], [Behaviour(good)]
             other = asyncio.create_task(core.read(content, entry, ByteRange(0, CHUNK)))
-            while not peers.fetched:
-                await asyncio.sleep(0.001)
+            await until(lambda: peers.fetched)
             await asyncio.sleep(0.05)
             assert os.pread(shown.file.fileno(), shown.count, shown.offset) == DATA[: shown.count]
             may_end.set()
@@ -283,8 +281,7 @@ async def test_refused_credential_does_not_affect_another(tmp_path: Path) -> Non
         wrong, entry = core.content(DATA, location=FileAtUrl("http://upstream.test/", None, "wrong"))
         right, _ = core.content(DATA, location=FileAtUrl("http://upstream.test/", None, "right"))
         refused = asyncio.create_task(core.read(wrong, entry))
-        while not upstream.fetched:
-            await asyncio.sleep(0)
+        await until(lambda: upstream.fetched)
         served = asyncio.create_task(core.read(right, entry))
         await asyncio.sleep(0)
         gate.set()
@@ -303,8 +300,7 @@ async def test_clients_with_one_credential_share_a_refusal(tmp_path: Path) -> No
     async with running_core(tmp_path, [upstream]) as core:
         content, entry = core.content(DATA)
         clients = [asyncio.create_task(core.read(content, entry, ByteRange(0, 10))) for _ in range(5)]
-        while not upstream.fetched:
-            await asyncio.sleep(0)
+        await until(lambda: upstream.fetched)
         gate.set()
         for client in clients:
             with pytest.raises(UpstreamRefused):
@@ -444,8 +440,7 @@ async def test_pass_skips_a_chunk_that_another_source_is_writing(tmp_path: Path)
     async with running_core(tmp_path, [peers, upstream]) as core:
         content, entry = core.content(DATA)
         slow = asyncio.create_task(core.read(content, entry, ByteRange(CHUNK, 2 * CHUNK)))
-        while not peers.fetched:
-            await asyncio.sleep(0.001)
+        await until(lambda: peers.fetched)
         peers.behaviours = []
         assert await core.read(content, entry, ByteRange(2 * CHUNK, len(DATA))) == DATA[2 * CHUNK :]
         assert not entry.has(1)
@@ -469,8 +464,7 @@ async def test_reader_does_not_wait_for_a_pass_of_another_source(tmp_path: Path)
     async with running_core(tmp_path, [upstream]) as core:
         content, entry = core.content(DATA)
         broken = asyncio.create_task(core.read(content, entry, ByteRange(0, CHUNK)))
-        while len(upstream.fetched) < 2:
-            await asyncio.sleep(0.001)
+        await until(lambda: len(upstream.fetched) >= 2)
         upstream.behaviours = [Behaviour(ignores_ranges)]
         assert await core.read(content, entry, ByteRange(CHUNK, len(DATA))) == DATA[CHUNK:]
         may_end.set()
@@ -509,9 +503,9 @@ async def test_pass_is_not_repeated_after_its_reader_has_left(tmp_path: Path) ->
         if not span.covers(len(data)):
             ignores_ranges(behaviour, data, span, sink)
         good(behaviour, data, ByteRange(0, CHUNK), sink)
-        is_reading.wait(10)
+        hold_until(is_reading)
         good(behaviour, data, ByteRange(CHUNK, 5 * CHUNK + 600), sink)
-        may_break.wait(10)
+        hold_until(may_break)
         raise SourceUnavailable("connection reset")
 
     upstream = FakeSource(DATA, [Behaviour(stalls)] * 2)
@@ -523,8 +517,7 @@ async def test_pass_is_not_repeated_after_its_reader_has_left(tmp_path: Path) ->
                     # While the client has the first chunk, the pass reaches the last one, which the client has not
                     # requested.
                     is_reading.set()
-                    while not core.flights.pending(entry) >> 5:
-                        await asyncio.sleep(0.001)
+                    await until(lambda: core.flights.pending(entry) >> 5)
         may_break.set()
         await core.settled()
         assert [span for _, span in upstream.fetched].count(ByteRange(0, len(DATA))) == 1
@@ -543,7 +536,7 @@ async def test_reader_continues_after_a_pass_breaks_while_it_sends(tmp_path: Pat
         good(behaviour, data, ByteRange(0, half - 300), sink)
         time.sleep(0.05)  # Then the next bytes are released immediately.
         good(behaviour, data, ByteRange(half - 300, half), sink)
-        may_break.wait(10)
+        hold_until(may_break)
         raise SourceUnavailable("connection reset")
 
     async with running_core(tmp_path, [FakeSource(DATA, [Behaviour(breaks_once)] * 2)]) as core:
@@ -553,8 +546,7 @@ async def test_reader_continues_after_a_pass_breaks_while_it_sends(tmp_path: Pat
             async with aclosing(reading.slices(ByteRange(0, 6 * CHUNK))) as slices:
                 async for part in slices:
                     got += part.read()
-                    while not may_break.is_set() and not entry.has(4):
-                        await asyncio.sleep(0.001)
+                    await until(lambda: may_break.is_set() or entry.has(4))
                     if len(got) == half:
                         may_break.set()
                         await core.settled()
@@ -596,8 +588,7 @@ async def test_only_the_wait_for_an_overdue_peer_counts_as_activity(
     async with running_core(tmp_path, [source]) as core:
         content, entry = core.content(DATA)
         core.flights.join(content, entry, 0)
-        while not source.fetched:
-            await asyncio.sleep(0.001)
+        await until(lambda: source.fetched)
         await asyncio.sleep(0.03)
         activity = core.flights.activity(entry)
         gate.set()

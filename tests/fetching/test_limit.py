@@ -23,6 +23,7 @@ from app.fetching.limit import (
 from tests.content.core import CHUNK, Behaviour, FakeSource, ignores_ranges, pattern, running_core
 from tests.fetching.limited import MIB, receive, receive_many
 from tests.support.virtual_time import in_virtual_time
+from tests.support.waiting import until
 
 
 @pytest.mark.parametrize("at_once", [1, 8])
@@ -117,8 +118,7 @@ async def test_others_wait_only_for_a_fetch_that_they_could_not_overtake(
         await gate.asked.wait()
         assert core.flights.promise(entry, 0) is is_promised
         assert core.flights._runs[entry][0].want.is_urgent is is_promised
-        while not core.flights.limit_seconds(entry):
-            await asyncio.sleep(0.01)
+        await until(lambda: core.flights.limit_seconds(entry))
         assert upstream.fetched == []
         gate.opened.set()
         assert await core.read(content, entry) == upstream.data

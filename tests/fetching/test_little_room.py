@@ -33,6 +33,7 @@ from tests.content.core import (
     pattern,
     running_core,
 )
+from tests.support.waiting import hold_until, until
 
 pytestmark = pytest.mark.usefixtures("small_folios", "fast_link")
 
@@ -45,12 +46,12 @@ def received(core: RunningCore) -> int:
 
 async def until_still(core: RunningCore) -> None:
     """Wait until every run has ended, has paused, or waits for a connection."""
-    async with asyncio.timeout(20):
-        await asyncio.sleep(0)
-        while any(
-            run.transfer and run.state is not FetchState.PAUSED for runs in core.flights._runs.values() for run in runs
-        ):
-            await asyncio.sleep(0.001)
+    await asyncio.sleep(0)
+    await until(
+        lambda: all(
+            not run.transfer or run.state is FetchState.PAUSED for runs in core.flights._runs.values() for run in runs
+        )
+    )
 
 
 @asynccontextmanager
@@ -102,7 +103,12 @@ async def test_refused_chunk_is_not_prefetched_again(tmp_path: Path, monkeypatch
 
 async def test_chunks_stay_until_they_are_hashed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     may_hash, update = threading.Event(), proofs.updated
-    monkeypatch.setattr(proofs, "updated", lambda *args: may_hash.wait(20) and update(*args))
+
+    def updated_later(*args):
+        hold_until(may_hash)
+        return update(*args)
+
+    monkeypatch.setattr(proofs, "updated", updated_later)
     async with running_core(tmp_path, [InRuns(FakeSource(DATA))], quota=16 * CHUNK) as core:
         reading = asyncio.create_task(core.read(*core.content(DATA, digest=Digest.of(DATA))))
         await asyncio.sleep(0.3)
@@ -171,8 +177,7 @@ async def test_prefetching_pauses_if_the_disk_fills(
     async with running_core(tmp_path, [InRuns(upstream)]) as core:
         async with slow_client(core, DATA, location) as take:
             first = asyncio.create_task(take(1))
-            while len(upstream.fetched) < 2:
-                await asyncio.sleep(0.001)
+            await until(lambda: len(upstream.fetched) >= 2)
             event(core, monkeypatch)
             upstream.gate.set()
             await first
@@ -189,7 +194,7 @@ async def test_chunks_of_a_longer_lead_stay_after_the_room_has_shrunk(
 
     def hesitates(_: Behaviour, data: bytes, span: ByteRange, sink: Sink) -> None:
         sink.write(data[span.start : span.start + 3 * CHUNK])
-        may_go_on.wait(20)
+        hold_until(may_go_on)
         sink.write(data[span.start + 3 * CHUNK : span.stop])
 
     upstream = FakeSource(DATA, [Behaviour(hesitates)])

@@ -33,6 +33,7 @@ from tests.content.core import (
     running_core,
 )
 from tests.content.faults import honest, honest_and_dies, rotten, short
+from tests.support.waiting import hold_until, until
 
 pytestmark = pytest.mark.usefixtures("fast_link")
 
@@ -71,10 +72,9 @@ async def test_whole_file_is_fetched_once_with_few_requests(tmp_path: Path) -> N
 
 async def test_all_requests_for_a_signed_url_are_sent_at_the_start(tmp_path: Path) -> None:
     upstream = FakeSource(DATA, gate=asyncio.Event())
-    async with running_core(tmp_path, [InRuns(upstream)]) as core, asyncio.timeout(20):
+    async with running_core(tmp_path, [InRuns(upstream)]) as core:
         reading = asyncio.create_task(core.read(*core.content(DATA, location=SIGNED)))
-        while sum(lengths(upstream)) < 201:
-            await asyncio.sleep(0.001)
+        await until(lambda: sum(lengths(upstream)) >= 201)
         upstream.gate.set()
         assert await reading == DATA
     assert len(upstream.fetched) == SIGNED_RUNS
@@ -102,8 +102,7 @@ async def test_rest_of_a_crawling_connection_moves_to_another(tmp_path: Path) ->
     upstream = FakeSource(data, [Behaviour(crawls)])
     async with running_core(tmp_path, [upstream], chunk_size=len(data), quota=8 << 20) as core:
         reading = asyncio.create_task(core.read(*core.content(data)))
-        while not upstream.fetched:
-            await asyncio.sleep(0)
+        await until(lambda: upstream.fetched)
         upstream.behaviours = [Behaviour(good)]
         assert await reading == data
         await core.assert_nothing_is_left_behind()
@@ -215,7 +214,7 @@ async def test_chunks_can_be_read_before_their_run_ends(tmp_path: Path) -> None:
 
     def pauses(behaviour: Behaviour, data: bytes, span: ByteRange, sink: Sink) -> None:
         honest(behaviour, data, ByteRange(span.start, span.start + 2 * CHUNK), sink)
-        may_end.wait(20)
+        hold_until(may_end)
 
     peer = FakeSource(DATA, [Behaviour(honest)], kind=SourceKind.PEER)
     async with running_core(tmp_path, [InRuns(peer)]) as core:
@@ -289,7 +288,7 @@ async def test_client_gets_a_chunk_that_a_stream_skipped_for_a_peer_that_fails(t
 
     def fails_later(behaviour: Behaviour, data: bytes, span: ByteRange, sink: Sink) -> None:
         sink.expect_checksum(bytes(32))
-        may_fail.wait(20)
+        hold_until(may_fail)
         raise SourceUnavailable("gone")
 
     def pauses_in_chunk_1(behaviour: Behaviour, data: bytes, span: ByteRange, sink: Sink) -> None:
@@ -297,7 +296,7 @@ async def test_client_gets_a_chunk_that_a_stream_skipped_for_a_peer_that_fails(t
             raise RangesUnsupported("responds with the whole file")
         good(behaviour, data, ByteRange(0, CHUNK + 10), sink)
         may_fail.set()
-        may_pass.wait(20)
+        hold_until(may_pass)
         good(behaviour, data, ByteRange(CHUNK + 10, len(data)), sink)
 
     peer = FakeSource(DATA, [Behaviour(fails_later)], kind=SourceKind.PEER)
@@ -305,12 +304,10 @@ async def test_client_gets_a_chunk_that_a_stream_skipped_for_a_peer_that_fails(t
     async with running_core(tmp_path, [peer, upstream]) as core, asyncio.timeout(20):
         content, entry = core.content(DATA)
         second = asyncio.create_task(core.read(content, entry, ByteRange(CHUNK, 2 * CHUNK)))
-        while not core.flights.has_source(entry, 1):
-            await asyncio.sleep(0.001)
+        await until(lambda: core.flights.has_source(entry, 1))
         peer.behaviours = []
         assert await core.read(content, entry, ByteRange(0, CHUNK)) == DATA[:CHUNK]
-        while len(core.flights._runs[entry]) > 1:
-            await asyncio.sleep(0.001)
+        await until(lambda: len(core.flights._runs[entry]) <= 1)
         may_pass.set()
         assert await second == DATA[CHUNK : 2 * CHUNK]
 

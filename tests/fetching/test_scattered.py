@@ -19,6 +19,7 @@ from app.fetching.pause import FAR_CHUNKS, QUIET_SECONDS, START_SECONDS, TRICKLE
 from app.fetching.scattered import BATCH_PARTS_MAX, BATCH_PARTS_MIN, BLOCK_BYTES, TRIAL_CHUNKS, Distance
 from tests.content.core import Behaviour, FakeOffer, FakeSource, RunningCore, ignores_ranges, pattern, running_core
 from tests.support.clock import Clock
+from tests.support.waiting import hold_until
 
 CHUNK = 1 << 20
 DATA = pattern(6 * CHUNK + 100)
@@ -98,7 +99,8 @@ async def test_slow_blocks_show_a_distant_upstream_only_on_a_free_link(
     arrives = threading.Event()
 
     def holds_first_chunk(behaviour: Behaviour, data: bytes, span: ByteRange, sink: Sink) -> None:
-        assert span.start or arrives.wait(30)
+        if not span.start:
+            hold_until(arrives)
         sends(behaviour, data, span, sink)
 
     upstream = FakeSource(DATA, [Behaviour(holds_first_chunk)])

@@ -12,6 +12,7 @@ from app.content.byte_range import ByteRange
 from app.fetching import uncached
 from app.fetching.uncached import UncachedResponse
 from tests.content.core import pattern
+from tests.support.waiting import until
 
 MIB = 1 << 20
 WINDOW_BYTES = 8 * MIB
@@ -33,9 +34,7 @@ async def test_upstream_continues_after_each_megabyte_that_a_slow_client_takes(
         await asyncio.to_thread(send)
 
     async def received(count: int) -> None:
-        async with asyncio.timeout(20):
-            while response.progress() < count:
-                await asyncio.sleep(0.001)
+        await until(lambda: response.progress() >= count)
 
     driving = asyncio.create_task(response.drive(fetch))
     with closing(response):

@@ -4,7 +4,7 @@ import contextlib
 import datetime as dt
 import ipaddress
 import itertools
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator
 from contextlib import AbstractAsyncContextManager
 from pathlib import Path
 
@@ -29,7 +29,6 @@ from peerd_gossip.replication.messages import (
 from peerd_gossip.transport.grpc_transport import GrpcTransport
 
 INCARNATIONS = itertools.count(1_700_000_000_000)
-Until = Callable[..., Awaitable[None]]
 QUICK = StaticTiming(greet_s=0.1, answer_s=0.5, failed_after_s=1.0)
 
 

@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -23,7 +24,7 @@ from tests.support.commands import completed
 from tests.support.forked import search_path
 from tests.support.needs import installed
 from tests.support.program import Program
-from tests.support.waiting import becomes_true
+from tests.support.waiting import wait_until
 from tests.support.wire import Wire
 
 MISSING_NODE = "node-lost"
@@ -273,4 +274,6 @@ def members(cluster: Cluster, node: str) -> set[str]:
 def check_members(cluster: Cluster) -> None:
     """Check that each node comes to see all others."""
     for name in cluster.hosts:
-        assert becomes_true(lambda name=name: members(cluster, name) == set(cluster.hosts)), f"{name} lacks members"
+        wait_until(
+            partial(members, cluster, name), f"all members at {name}", holds=lambda found: found == set(cluster.hosts)
+        )

@@ -17,7 +17,7 @@ from tests.helm.chart import CHART
 from tests.helm.cluster import MISSING_NODE, NODE_URL, Cluster, check_members, running_cluster
 from tests.helm.values import DEFAULT_HOSTS
 from tests.support.needs import installed
-from tests.support.waiting import becomes_true
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.system
 
@@ -54,7 +54,7 @@ def check_install(cluster: Cluster) -> None:
     assert daemon_set is not None
     for name, host in cluster.hosts.items():
         for probe in ("startup", "liveness"):
-            assert becomes_true(partial(cluster.probe, name, probe, daemon_set)), probe
+            wait_until(partial(cluster.probe, name, probe, daemon_set), probe)
         assert cluster.ask(name, f"http://{host.address}:5004/readyz")[0] == 200
         status = cluster.ask(name, f"{NODE_URL}/api/v1/status")[1]
         assert (status["node"]["name"], status["node"]["membership"]) == (name, "serf")

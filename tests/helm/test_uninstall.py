@@ -8,7 +8,7 @@ from pathlib import Path
 from tests.helm.api_server import ADMINISTRATOR, DAEMON_SET_STATUS, ApiServer
 from tests.helm.chart import CHART, Document
 from tests.support.commands import completed
-from tests.support.waiting import becomes_true
+from tests.support.waiting import wait_until
 
 SCRIPT = CHART / "files" / "uninstall.py"
 NODES = 250
@@ -91,7 +91,7 @@ def test_stop_waits_for_last_pod(api: ApiServer, tmp_path: Path) -> None:
     with ThreadPoolExecutor(1) as thread:
         script = thread.submit(run, api, tmp_path, "stop", "peerd", seconds=30, code=0)
         # End the pod after the script has listed it.
-        assert becomes_true(lambda: any(one[1] == "list" and one[2].endswith("/pods") for one in api.requests), 60)
+        wait_until(lambda: any(one[1] == "list" and one[2].endswith("/pods") for one in api.requests))
         api.remove(("pods", "peerd-ns", "peerd-slow"))
     output = script.result()
     assert api.keys() == {("nodes", "", "slow")}

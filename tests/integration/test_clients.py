@@ -15,7 +15,7 @@ import pytest
 from tests.support.commands import output_of, skopeo
 from tests.support.conda_programs import conda_folder
 from tests.support.needs import installed, need_root
-from tests.support.nodes import Node, running_alone
+from tests.support.nodes import AtLeast, Node, running_alone
 from tests.support.oci import Image, blobs_of, make_image
 from tests.support.ports import free_port
 from tests.support.registry import Registry, running_registry
@@ -108,14 +108,14 @@ def test_registry_in_path_of_mirror(client: Client, node: Node, image: Image) ->
 )
 def test_image_name_starts_with_node(client: Client, node: Node, image: Image, command: str) -> None:
     program, *arguments = command.split()
-    copy, served = client.folder / "copy", node.metric("peerd_served_bytes_total")
-    client.run(
-        str(conda_folder(program) / program),
-        *(one.format(image=f"{node.netloc}/quay.test/org/app:v1", copy=copy) for one in arguments),
-    )
-    assert image.index in {one["digest"] for one in json.loads((copy / "index.json").read_text())["manifests"]}
-    assert blobs_of(copy) == image.blobs
-    assert node.metric("peerd_served_bytes_total") - served > 100_000
+    copy = client.folder / "copy"
+    with node.counting("peerd_served_bytes_total", AtLeast(100_001)):
+        client.run(
+            str(conda_folder(program) / program),
+            *(one.format(image=f"{node.netloc}/quay.test/org/app:v1", copy=copy) for one in arguments),
+        )
+        assert image.index in {one["digest"] for one in json.loads((copy / "index.json").read_text())["manifests"]}
+        assert blobs_of(copy) == image.blobs
 
 
 def test_registry_with_port_in_path_of_mirror(client: Client, node: Node, image: Image) -> None:

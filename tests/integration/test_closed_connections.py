@@ -3,13 +3,12 @@
 The node counts the bytes sent, and reports who closed the connection.
 """
 
-import json
 from typing import Any
 
 import pytest
 
 from tests.support import made
-from tests.support.nodes import Node
+from tests.support.nodes import AtLeast, Node
 from tests.support.origin import Origin
 from tests.support.wire import End
 
@@ -30,8 +29,7 @@ def target(node: Node, origin: Origin) -> str:
 
 
 def transfers(node: Node, correlation_id: str) -> list[dict[str, Any]]:
-    found = json.loads(node.ask("/api/v1/transfers").body)["transfers"]
-    return [one for one in found if one["correlation_id"] == correlation_id]
+    return [one for one in node.transfers() if one["correlation_id"] == correlation_id]
 
 
 @pytest.mark.parametrize(
@@ -45,12 +43,12 @@ def test_partly_read_response_is_reported(node: Node, target: str, name: str, he
     """containerd closes connections like this when it downloads a layer in parallel."""
     with node.connect() as wire:
         assert wire.ask(target, headers={"Range": "bytes=0-0"}).status == 206
-    before = node.metric("peerd_served_bytes_total")
+    before = node.settled_metric("peerd_served_bytes_total")
     with node.connect() as wire:
         head = wire.begin(target, headers={"Range": "bytes=100-", "X-MS-Peerd-CorrelationId": name, **headers})
         assert head.status == 206
         assert wire.read(READ) == (DATA[100 : 100 + READ], End.WHOLE)
-    node.program.wait_until(lambda: node.metric("peerd_served_bytes_total") - before >= READ, "counting the sent bytes")
+    node.wait_for_metric("peerd_served_bytes_total", AtLeast(before + READ))
     node.program.wait_until(
         lambda: any(one["state"] == "finished" for one in transfers(node, name)), "reporting the transfer as finished"
     )
@@ -58,5 +56,5 @@ def test_partly_read_response_is_reported(node: Node, target: str, name: str, he
     assert transfer["closed_by_client"]
     assert READ <= transfer["done_bytes"] < SIZE
     assert node.metric("peerd_served_bytes_total") - before == transfer["done_bytes"]
-    line = next(line for line in node.program.log.read_text().splitlines() if "206 closed by the client" in line)
+    line = node.program.wait_for_log("206 closed by the client")[0]
     assert "/v2/team/app/blobs/" in line

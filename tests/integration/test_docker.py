@@ -14,7 +14,7 @@ from tests.compose.daemon import Daemon, running_daemon
 from tests.containerd.fleet import HostedNode, RegistryHost, running_registry_host
 from tests.containerd.network import network
 from tests.support.forked import forked_peerd
-from tests.support.nodes import end_node
+from tests.support.nodes import AtLeast, end_node
 from tests.support.oci import OciImage, build_image
 
 pytestmark = pytest.mark.system
@@ -61,20 +61,19 @@ def test_docker_pulls_through_registry_mirrors(site: Site) -> None:
     image = site.publish("app")
     site.docker.docker("pull", "--quiet", "app:1")
     assert site.docker.docker("image", "inspect", "--format={{.Id}}", "app:1").strip() == str(image.config)
-    assert site.node.metric("peerd_served_bytes_total") > LAYER_BYTES
+    site.node.wait_for_metric("peerd_served_bytes_total", AtLeast(LAYER_BYTES + 1))
 
 
 def test_buildkit_pulls_through_registry_mirrors(site: Site, tmp_path: Path) -> None:
     site.publish("base")
     (tmp_path / "Dockerfile").write_text("FROM base:1\nLABEL built=yes\n")
-    served = site.node.metric("peerd_served_bytes_total")
-    # The full path, because newer clients do not include BuildKit and require a plug-in.
-    subprocess.run(
-        ["/usr/bin/docker", "build", "--quiet", "--output", f"type=local,dest={tmp_path / 'out'}", tmp_path],
-        check=True,
-        timeout=120,
-        env=site.docker.environment(DOCKER_BUILDKIT="1"),
-    )
-    (file,) = (tmp_path / "out").iterdir()
-    assert file.stat().st_size == LAYER_BYTES
-    assert site.node.metric("peerd_served_bytes_total") - served > LAYER_BYTES
+    with site.node.counting("peerd_served_bytes_total", AtLeast(LAYER_BYTES + 1)):
+        # The full path, because newer clients do not include BuildKit and require a plug-in.
+        subprocess.run(
+            ["/usr/bin/docker", "build", "--quiet", "--output", f"type=local,dest={tmp_path / 'out'}", tmp_path],
+            check=True,
+            timeout=120,
+            env=site.docker.environment(DOCKER_BUILDKIT="1"),
+        )
+        (file,) = (tmp_path / "out").iterdir()
+        assert file.stat().st_size == LAYER_BYTES

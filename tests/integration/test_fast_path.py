@@ -6,7 +6,6 @@ This condition is always true.
 import hashlib
 import json
 import os
-import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
@@ -96,8 +95,7 @@ def test_both_paths_give_same_error(node: Node, origin: Origin, endpoint: str) -
     fast = node.ask(target, headers=end)
     assert fast.status == (404 if endpoint == "/v2" else 403)
     assert comparable(node.ask(target, headers={**end, "If-Match": "*"})) == comparable(fast)
-    transfers = json.loads(node.ask("/api/v1/transfers").body)["transfers"]
-    assert all(transfer["state"] in ("finished", "broken") for transfer in transfers)
+    node.wait_until_idle()
 
 
 def test_chunk_in_progress_gives_same_response(node_without_prefetch: Node, origin: Origin) -> None:
@@ -137,12 +135,8 @@ def test_client_that_closes_after_last_byte_has_finished(node_without_prefetch: 
     target = f"/blobs/{origin.at('/hung-up', file(DATA, ETag='hung up'))}"
     for first in range(0, SIZE, 1 << 20):
         assert node_without_prefetch.ask(target, headers={"Range": f"bytes={first}-{first + 99_999}"}).status == 206
-    states = ["waiting"]
-    deadline = time.monotonic() + 20
-    while not {"finished", "broken"}.issuperset(states) and time.monotonic() < deadline:
-        transfers = json.loads(node_without_prefetch.ask("/api/v1/transfers").body)["transfers"]
-        states = [transfer["state"] for transfer in transfers[:3]]
-    assert states == 3 * ["finished"]
+    node_without_prefetch.wait_until_idle()
+    assert [transfer["state"] for transfer in node_without_prefetch.transfers()[:3]] == 3 * ["finished"]
 
 
 @pytest.mark.parametrize("path", [{}, {"If-Match": "*"}], ids=["fast", "regular"])
@@ -151,7 +145,7 @@ def test_unreadable_chunk_fails_only_one_request(tmp_path: Path, origin: Origin,
     target = f"/blobs/{origin.at('/unreadable', file(DATA, ETag='unreadable'))}"
     with running_alone(tmp_path) as node:
         assert node.ask(target).correct
-        node.program.wait_until(lambda: node.metric("peerd_cache_bytes") == SIZE, "caching the whole file")
+        node.wait_for_metric("peerd_cache_bytes", SIZE)
         [data] = tmp_path.rglob("data")
         assert node.ask(target, headers={"Range": "bytes=0-9"}).correct  # Enables the fast path for one second.
         os.truncate(data, 1 << 20)

@@ -294,10 +294,7 @@ def test_received_bytes_of_two_reads_are_counted(
     with running_alone(tmp_path) as node:
         for _ in range(2):
             assert node.ask(f"/blobs/{url}").body == data
-        node.program.wait_until(
-            lambda: node.metric("peerd_received_bytes_total", source="upstream") == copies * size,
-            "counting the received bytes",
-        )
+        node.wait_for_metric("peerd_received_bytes_total", copies * size, source="upstream")
 
 
 @pytest.mark.parametrize("version", [{"ETag": '"1"'}, {}])
@@ -423,8 +420,7 @@ def test_slow_client_gets_complete_uncached_file(node: Node, origin: Origin) -> 
 
 
 def ended(node: Node) -> bool:
-    transfers = json.loads(node.ask("/api/v1/transfers").body)["transfers"]
-    return all(one["state"] != "running" and one["done_bytes"] == one["total_bytes"] for one in transfers[-1:])
+    return all(one["state"] != "running" and one["done_bytes"] == one["total_bytes"] for one in node.transfers()[-1:])
 
 
 @pytest.mark.parametrize("when", ["between two clients", "within one body"])

@@ -20,10 +20,10 @@ def test_crowd_still_shares_one_download(tmp_path: Path, blob_store: BlobStore) 
     with running_nodes(tmp_path, 3, "--cache-min-free", "1000TiB") as nodes, ThreadPoolExecutor(3) as clients:
         bodies = clients.map(lambda node: node.ask(f"/blobs/{blob_store.url}/crowd").body, nodes)
         assert set(bodies) == {made.content("crowd", SIZE)}
-        assert sum(node.metric("peerd_received_bytes_total", source="upstream") for node in nodes) < 1.5 * SIZE
+        assert sum(node.settled_metric("peerd_received_bytes_total", source="upstream") for node in nodes) < 1.5 * SIZE
         node = nodes[0]
-        assert node.metric("peerd_cache_disk_full") == 1
+        node.wait_for_metric("peerd_cache_disk_full", 1)
         cache = json.loads(node.ask("/api/v1/status").body)["cache"]
         assert (cache["limit_bytes"], cache["dir"]) == (16 << 20, str(tmp_path / node.name))
-        node.program.wait_until(lambda: node.metric("peerd_cache_bytes") == 0, "returning the space")
-        assert node.program.log.read_text().count("--cache-min-free") == 1
+        node.wait_for_metric("peerd_cache_bytes", 0)
+        assert len(node.program.wait_for_log("--cache-min-free")) == 1

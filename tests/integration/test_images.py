@@ -79,7 +79,7 @@ def test_second_node_serves_image_without_registry(
     with registry.program.stopped():
         assert copy(nodes[1], tmp_path) == pulled
         assert inspect(nodes[1], "--raw") == inspect(nodes[0], "--raw")
-    assert nodes[1].metric("peerd_received_bytes_total", source="upstream") == 0
+    assert nodes[1].settled_metric("peerd_received_bytes_total", source="upstream") == 0
 
 
 def test_sha512_blob(nodes: list[Node], registry: Registry) -> None:

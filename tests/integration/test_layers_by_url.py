@@ -17,7 +17,7 @@ from tests.support.oci import CONFIG, LAYER, descriptor, document
 from tests.support.origin import Origin, always, file, then_close
 from tests.support.overlaybd import USER_AGENT
 from tests.support.trap import FORBIDDEN_HOST, trap
-from tests.support.waiting import becomes_true
+from tests.support.waiting import wait_until
 from tests.support.wire import End, Reply
 from tests.upstream.conversation import Asked, Wire, part, response
 
@@ -156,10 +156,10 @@ def test_overlaybd_is_sent_to_a_forbidden_host_itself(node: Node) -> None:
         replies = [read(node, url) for _ in range(3)]
         assert read(node, url, **{"User-Agent": "curl/8"}).status == 403
     assert {(reply.status, reply.headers["location"]) for reply in replies} == {(307, url)}
-    (line,) = (line for line in node.program.log.read_text().splitlines() if f"from {FORBIDDEN_HOST}:{port}" in line)
+    (line,) = node.program.wait_for_log(f"from {FORBIDDEN_HOST}:{port}")
     assert f"--upstream-allow {FORBIDDEN_HOST}:{port}" in line
     assert "made" not in line
-    assert node.metric("peerd_registry_bypassed_bytes_total", registry=f"{FORBIDDEN_HOST}:{port}") == 3 * SIZE
+    node.wait_for_metric("peerd_registry_bypassed_bytes_total", 3 * SIZE, registry=f"{FORBIDDEN_HOST}:{port}")
 
 
 def test_failed_upstream_is_not_asked_for_each_read(node: Node, busy_origin: Origin) -> None:
@@ -316,7 +316,7 @@ def test_wrong_byte_heals_on_all_nodes(nodes: list[Node], store: Origin, request
     url = f"{in_store(store, layer)}?{QUERIES['ghcr']}"
     assert read(nodes[0], url.format("first")).body == layer.damaged[0]
 
-    assert becomes_true(lambda: read(nodes[0], url.format("first")).body == layer.data)
+    wait_until(lambda: read(nodes[0], url.format("first")).body == layer.data)
     wait_until_agreed(nodes)
     assert read(nodes[1], url.format("second")).body == layer.data
     assert layer.copies == wrong_copies + 1
@@ -336,9 +336,9 @@ def test_wrong_byte_heals_if_the_signature_expires_during_prefetching(new_folder
     with running_alone(new_folder(), "--chunk-size", str(CHUNK)) as node:
         assert read(node, url + "first", 0, 100).body == layer.damaged[0][:100]
 
-        assert becomes_true(lambda: read(node, url + "first", 0, 100).status == 403)
+        wait_until(lambda: read(node, url + "first", 0, 100).status == 403)
         assert read(node, url + "first", 0, 100).status == 206, "a refusal may pass, so the client gets it only once"
-        assert becomes_true(lambda: read(node, url + "second", 0, 100).body == layer.data[:100])
+        wait_until(lambda: read(node, url + "second", 0, 100).body == layer.data[:100])
 
 
 def test_path_that_only_looks_like_a_blob_is_fetched_twice(nodes: list[Node], store: Origin, request) -> None:
@@ -349,9 +349,9 @@ def test_path_that_only_looks_like_a_blob_is_fetched_twice(nodes: list[Node], st
         assert read(node, url).body == layer.data
         return node.program.log.read_text().count(f"hashes to {layer.digest}")
 
-    assert becomes_true(lambda: checks(nodes[0]) == 2)
+    wait_until(lambda: checks(nodes[0]) == 2)
     wait_until_agreed(nodes)
-    assert becomes_true(lambda: checks(nodes[1]) == 1)
+    wait_until(lambda: checks(nodes[1]) == 1)
     time.sleep(TTL_SECONDS + 0.5)
     assert [checks(node) for node in nodes] == [2, 1]
     assert layer.copies == 2

@@ -10,7 +10,6 @@ from app.fetching.scattered import BLOCK_BYTES
 from tests.support.blob_store import BlobStore
 from tests.support.nodes import Node, wait_until_agreed
 from tests.support.overlaybd import RemoteFile
-from tests.support.waiting import becomes_true
 
 pytestmark = pytest.mark.system
 
@@ -29,14 +28,14 @@ def test_next_node_fetches_what_the_program_read_on_the_first(nodes: list[Node],
     first, second, _ = nodes
     url, data = blob_store.publish("in-turn", SIZE)
     start_program(first, url, data)
-    assert becomes_true(lambda: first.metric("peerd_cache_bytes") == SIZE, 60)
+    first.wait_for_metric("peerd_cache_bytes", SIZE)
     assert next(line.count for line in blob_store.log() if line.count > 1) == BLOCK_BYTES
     assert blob_store.sent_of("/in-turn") < SIZE + 100
     wait_until_agreed(nodes)
 
     start_program(second, url, data, READS[:1])
-    assert becomes_true(lambda: second.metric("peerd_cache_bytes") == SIZE, 60)
-    beyond_chunks = second.metric("peerd_received_bytes_total", source="peer") - SIZE
+    second.wait_for_metric("peerd_cache_bytes", SIZE)
+    beyond_chunks = second.settled_metric("peerd_received_bytes_total", source="peer") - SIZE
     assert beyond_chunks > 3 * BLOCK_BYTES, "parts that the program has not read here"
     assert blob_store.sent_of("/in-turn") < SIZE + 100
 
@@ -46,5 +45,6 @@ def test_nodes_that_start_at_once_share_blocks(nodes: list[Node], blob_store: Bl
     cached = [node.metric("peerd_cache_bytes") for node in nodes]
     with ThreadPoolExecutor(len(nodes)) as programs:
         list(programs.map(lambda node: start_program(node, url, data), nodes))
-    assert becomes_true(lambda: [node.metric("peerd_cache_bytes") - SIZE for node in nodes] == cached, 60)
+    for node, before in zip(nodes, cached, strict=True):
+        node.wait_for_metric("peerd_cache_bytes", before + SIZE)
     assert blob_store.sent_of("/at-once") < 1.15 * SIZE, "the blocks of three nodes would be 0.39 copies"

@@ -35,7 +35,7 @@ def stored(blob_store: BlobStore, name: str, size: int) -> tuple[str, bytes]:
 
 
 def received(nodes: Sequence[Node], source: str) -> float:
-    return sum(node.metric("peerd_received_bytes_total", source=source) for node in nodes)
+    return sum(node.settled_metric("peerd_received_bytes_total", source=source) for node in nodes)
 
 
 def test_download_limit_covers_peers_and_upstream(tmp_path: Path, blob_store: BlobStore) -> None:

@@ -12,6 +12,7 @@ from tests.conftest import Cluster
 from tests.support import made
 from tests.support.nodes import Node, running_nodes, wait_until_agreed
 from tests.support.registry import Registry
+from tests.support.waiting import wait_until
 from tests.support.wire import End
 
 pytestmark = pytest.mark.system
@@ -87,11 +88,11 @@ def test_download_survives_loss_of_sending_node(
     if how == "stalls":
         assert reader.metric("peerd_hedged_requests_total") > 0, "the other node was asked before the time-out"
     if other_source == "upstream" and how != "leaves":
-        assert registry.sent_of(digest) > from_registry, "only upstream had the remaining chunks"
+        wait_until(lambda: registry.sent_of(digest) > from_registry, "upstream sends the remaining chunks")
 
 
 def received_bytes(node: Node, source: str) -> float:
-    return node.metric("peerd_received_bytes_total", source=source)
+    return node.settled_metric("peerd_received_bytes_total", source=source)
 
 
 def test_slow_peer_is_retried_if_it_is_the_only_source(cluster: Cluster, registry: Registry) -> None:

@@ -98,7 +98,11 @@ def test_unusual_response_gives_manifest_or_404_with_reason(
     head, reply = (node.ask(f"{path}?ns=reg.test", method=method) for method in ("HEAD", "GET"))
     if reason is not None:
         assert (head.status, reply.status) == (404, 404)
-        assert any(path in line and reason in line for line in node.program.log.read_text().splitlines())
+        node.program.wait_until(
+            lambda: node.program.logged(path),
+            f"logging {reason!r}",
+            holds=lambda lines: any(reason in line for line in lines),
+        )
         return
     data = UNTYPED if "json" in path else GOOD
     assert (head.status, reply.status, reply.body) == (200, 200, data)
@@ -172,6 +176,7 @@ def test_first_response_reports_source_of_manifest(nodes: list[Node], origin: Or
 
 def served_bytes(node: Node) -> tuple[float, float]:
     """Bytes sent from the cache, and from other sources."""
+    node.wait_until_idle()
     cached, *other = (
         node.metric("peerd_served_bytes_total", source=source) for source in ("cache", "peer", "upstream")
     )

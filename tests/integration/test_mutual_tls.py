@@ -12,7 +12,7 @@ from tests.conftest import Cluster
 from tests.security.certificates import client_context
 from tests.support import made
 from tests.support.certificates import certify, tls_options
-from tests.support.nodes import Node, wait_until_agreed
+from tests.support.nodes import AtLeast, Node, wait_until_agreed
 from tests.support.registry import Registry
 
 pytestmark = pytest.mark.system
@@ -65,7 +65,7 @@ def test_nodes_exchange_chunks(nodes: list[Node], shared: tuple[str, bytes], reg
         reply = nodes[1].ask(f"/v2/team/app/blobs/{digest}?ns=reg.test")
     assert reply.correct
     assert reply.body == data
-    assert nodes[1].metric("peerd_received_bytes_total", source="peer") > 0
+    nodes[1].wait_for_metric("peerd_received_bytes_total", AtLeast(1), source="peer")
 
 
 def test_peer_listener_accepts_certificate_of_cluster(

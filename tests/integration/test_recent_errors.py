@@ -34,7 +34,7 @@ def reported_errors(node: Node) -> list[dict[str, Any]]:
 
 def test_unreachable_registry_is_reported(node: Node) -> None:
     assert node.ask(f"/v2/team/app/blobs/{ABSENT}?ns=away.test").status == 404
-    (one,) = reported_errors(node)
+    (one,) = node.program.wait_until(lambda: reported_errors(node), "reporting the error")
     assert one["count"] == 1
     assert one["message"].startswith(f"GET /v2/team/app/blobs/{ABSENT}?ns=away.test failed with status 404: ")
     assert one["message"].endswith("cannot be reached: Connection refused")
@@ -44,7 +44,7 @@ def test_refusal_of_upstream_is_reported(node: Node, origin: Origin) -> None:
     path = f"/v2/private/app/blobs/{ABSENT}"
     origin.at(path, always(response(403)))
     assert node.ask(f"{path}?ns=origin.test").status == 404
-    (one,) = reported_errors(node)
+    (one,) = node.program.wait_until(lambda: reported_errors(node), "reporting the error")
     assert "403" in one["message"]
 
 
@@ -54,7 +54,7 @@ def test_reported_url_has_no_signature(node: Node) -> None:
         f"/blobs/{url}?sv=1&sig=of-somebody&X-Other=hidden", headers={"X-MS-Peerd-CorrelationId": "pull-42"}
     )
     assert reply.status == 502
-    (one,) = reported_errors(node)
+    (one,) = node.program.wait_until(lambda: reported_errors(node), "reporting the error")
     assert one["message"].startswith(f"GET /blobs/{url} failed with status 502: ")
     log = node.program.log.read_text()
     assert "of-somebody" not in log

@@ -1,12 +1,12 @@
 """A node that is alone with a file fetches it in runs, and upstream still sends one copy if others join it."""
 
-import time
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
 from tests.support.blob_store import BlobStore
 from tests.support.nodes import Node, wait_until_agreed
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.system
 
@@ -22,8 +22,8 @@ def test_requests_to_upstream_and_to_a_peer_have_several_chunks(nodes: list[Node
     assert max(line.count for line in blob_store.log()) > 1 << 20
     wait_until_agreed(nodes)
     assert second.ask(target).body == data
-    assert second.metric("peerd_received_bytes_total", source="peer") == SIZE
-    assert second.metric("peerd_peer_response_speed_mib_per_second_count") < CHUNKS
+    second.wait_for_metric("peerd_received_bytes_total", SIZE, source="peer")
+    assert second.settled_metric("peerd_peer_response_speed_mib_per_second_count") < CHUNKS
     assert blob_store.sent_of("/alone") < SIZE + 100
 
 
@@ -35,9 +35,7 @@ def copies_when_others_join(nodes: list[Node], blob_store: BlobStore, name: str)
     target = f"/blobs/{url}"
     with ThreadPoolExecutor(len(nodes)) as clients:
         replies = [clients.submit(first.ask, target)]
-        deadline = time.monotonic() + 60
-        while blob_store.sent_of(f"/{name}") < SIZE // 4 and time.monotonic() < deadline:
-            time.sleep(0.005)
+        wait_until(lambda: blob_store.sent_of(f"/{name}") >= SIZE // 4, pause=0.005)
         replies += [clients.submit(node.ask, target) for node in others]
         assert all(reply.result().body == data for reply in replies)
     return blob_store.sent_of(f"/{name}") / SIZE

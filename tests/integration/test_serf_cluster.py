@@ -18,6 +18,7 @@ from tests.support.needs import installed
 from tests.support.nodes import INSECURE, Node, end_node, joining, start_node, wait_until_agreed
 from tests.support.registry import Registry
 from tests.support.tables import Figures
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.system
 
@@ -44,11 +45,10 @@ def state(seen_by: Node, name: str) -> str:
     return member["state"] if member else "unknown"
 
 
-def seconds_until(holds: Callable[[], bool], goal: float) -> float:
+def timed(look: Callable[[], bool], goal: float) -> float:
+    """Wait for something with a documented time in seconds. Returns the real time."""
     began = time.monotonic()
-    while not holds():
-        assert time.monotonic() < began + GOAL_MULTIPLE * goal, f"not within {GOAL_MULTIPLE * goal} s"
-        time.sleep(0.02)
+    wait_until(look, seconds=GOAL_MULTIPLE * goal)
     return time.monotonic() - began
 
 
@@ -108,9 +108,9 @@ def test_killed_agent_is_replaced_without_failed_requests(
     assert agent, "Serf must run"
     with registry.program.stopped(), Clients(nodes, target, data) as clients:
         os.kill(agent, signal.SIGKILL)
-        seconds = seconds_until(lambda: agent_of(victim) not in (0, agent), 15)
+        seconds = timed(lambda: agent_of(victim) not in (0, agent), 15)
         asked = clients.answered
-        seconds_until(lambda: clients.answered > asked + 100, 15)
+        wait_until(lambda: clients.answered > asked + 100)
         assert all(node.sees_alive(3) for node in nodes)
     assert clients.wrong == []
     figures("Serf", {"what": "killed agent is replaced", "seconds": f"{seconds:.2f}"})
@@ -137,7 +137,7 @@ def test_killed_node_can_rejoin_at_other_address(
                     for member in found
                 )
 
-            seconds = seconds_until(is_in, 5)
+            seconds = timed(is_in, 5)
             figures("Serf", {"what": f"ready node at {host} is seen by the others", "seconds": f"{seconds:.2f}"})
             if until == "killed":
                 guest.program.end(signal.SIGKILL)
@@ -147,7 +147,7 @@ def test_killed_node_can_rejoin_at_other_address(
                 goal = 2.0
             else:
                 continue
-            seconds = seconds_until(
+            seconds = timed(
                 lambda: all(state(node, "guest") in ("failed", "left", "unknown") for node in watchers), goal
             )
             figures(

@@ -27,4 +27,4 @@ def test_image_outlives_containerds_copy_and_the_registry(tmp_path: Path) -> Non
             seed.containerd.remove_images()
             machine.pull(name)
             assert machine.has(image)
-        assert seed.node.metric("peerd_kept_bytes") == sum(map(len, image.blobs.values()))
+        seed.node.wait_for_metric("peerd_kept_bytes", sum(map(len, image.blobs.values())))

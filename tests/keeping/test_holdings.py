@@ -17,6 +17,7 @@ from app.errors import ContentError
 from app.keeping import holdings
 from app.keeping.holdings import Holding, Holdings
 from tests.content.core import CHUNK, running_core
+from tests.support.waiting import until
 
 
 def keep_files(cache: ChunkCache, count: int) -> Holdings:
@@ -54,7 +55,5 @@ async def test_unreadable_chunk_ends_readiness_before_the_next_round(
             only_the_first_round.setattr(holdings, "HASH_SECONDS", 0.0)
             tasks.create_task(held.hash_regularly(), name="hashing")
             await asyncio.sleep(0)
-        async with asyncio.timeout(20):
-            while held.whole("goal"):
-                await asyncio.sleep(0.01)
+        await until(lambda: not held.whole("goal"))
         assert core.cache.kept_bytes == 0

@@ -18,7 +18,7 @@ from tests.operations.images import MIB, NAME, GatedRegistry, image, layer
 from tests.support.disks import memory_disk
 from tests.support.hub import Hub, running_hub
 from tests.support.made import content
-from tests.support.nodes import Node, running_alone
+from tests.support.nodes import AtLeast, Node, running_alone
 from tests.support.origin import Origin, file
 
 pytestmark = pytest.mark.system
@@ -83,14 +83,14 @@ def test_kept_image_outlasts_other_pulls_and_a_restart(node: Node, config: Path,
 
     read_layer(node, "other", other)
 
-    assert node.metric("peerd_kept_bytes") == kept.size
-    assert node.metric("peerd_keep_faults") == 1
+    node.wait_for_metric("peerd_kept_bytes", kept.size)
+    node.wait_for_metric("peerd_keep_faults", 1)
     assert "entry 1: typo" in peerd(node, "ls").stderr
     read_layer(node, "kept", kept)
     assert images.copies_of(kept) == 1
     write_list(config, [])
-    node.program.wait_until(lambda: node.metric("peerd_kept_bytes") == 0, "giving the image up")
-    assert node.metric("peerd_keep_faults") == 0
+    node.wait_for_metric("peerd_kept_bytes", 0)
+    node.wait_for_metric("peerd_keep_faults", 0)
 
 
 def test_tag_branch_and_url_are_followed(
@@ -105,7 +105,7 @@ def test_tag_branch_and_url_are_followed(
         node.program.wait_until(lambda c=commit: goals(node)["hf://org/moving@main"]["version"] == c, "at the commit")
         node.program.wait_until(lambda s=size: goals(node)[url]["size_bytes"] == s, "at the new file")
         wait(node, "hf://org/moving", url)
-        assert 3 * size < node.metric("peerd_kept_bytes") < 3 * size + 50_000
+        assert 3 * size < node.settled_metric("peerd_kept_bytes") < 3 * size + 50_000
 
 
 def test_purged_image_returns(node: Node, config: Path, images: GatedRegistry) -> None:
@@ -130,7 +130,7 @@ def test_image_is_listed_after_its_deletion_and_purged_by_its_tag(
     assert "exists only in the cluster" in wait(node, name)
     assert node.ask(f"/v2/late/manifests/1?ns={NAME}").body == built.index.data
     assert peerd(node, "purge", name).returncode == 0
-    assert node.metric("peerd_kept_bytes") == 0
+    node.wait_for_metric("peerd_kept_bytes", 0)
 
 
 def test_gated_model_uses_the_token_of_the_node_only_to_keep_it(node: Node, config: Path, hub: Hub) -> None:
@@ -159,7 +159,7 @@ def test_reasons_are_named(node: Node, config: Path, images: GatedRegistry) -> N
     assert (ran.returncode, ran.stdout) == (1, "")
     for text in ("failed on node-1: no room", "kept on 1 of 2 nodes", "0 of 0", "no node keeps or prepares it"):
         assert text in ran.stderr
-    assert node.metric("peerd_kept_missing_copies") == 3
+    node.wait_for_metric("peerd_kept_missing_copies", 3)
     assert node.metric("peerd_kept_only_in_cluster") == images.copies_of(large) == 0
 
 
@@ -227,10 +227,10 @@ def test_only_content_that_upstream_still_has_yields_to_the_reserve(
                 lambda: all("free space on its disk" in reasons(node, one) for one in names), "out of room"
             )
 
-            assert node.metric("peerd_kept_bytes") == deleted.size
-            assert node.metric("peerd_kept_excess_bytes") > 0
+            node.wait_for_metric("peerd_kept_bytes", deleted.size)
+            node.wait_for_metric("peerd_kept_excess_bytes", AtLeast(1))
             read_layer(node, "deleted", deleted)
             assert images.copies_of(built) == images.copies_of(deleted) == 1
             (disk / "other").unlink()
             wait(node, *names)
-            assert node.metric("peerd_kept_excess_bytes") == 0
+            node.wait_for_metric("peerd_kept_excess_bytes", 0)

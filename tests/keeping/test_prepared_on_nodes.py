@@ -99,7 +99,7 @@ def is_storing(machine: Machine, layer: Digest) -> bool:
 
 def wait_until_given_up(machines: list[Machine], image: OciImage, snapshot: Digest) -> None:
     for machine in machines:
-        wait_for_log(machine, image, "given up")
+        wait_for_state(machine, image, "given up")
         machine.node.program.wait_until(lambda one=machine: not has_snapshot(one, snapshot), "without the snapshot")
         assert not machine.containerd.blobs() & set(map(str, image.layers[1:]))
 
@@ -108,9 +108,8 @@ def pull(machine: Machine, name: str) -> None:
     pull_image(machine.containerd.socket, name, USER, PASSWORD)
 
 
-def wait_for_log(machine: Machine, image: OciImage, text: str) -> None:
-    program = machine.node.program
-    program.wait_until(lambda: f"{image.target} (prepared): {text}" in program.log.read_text(), text)
+def wait_for_state(machine: Machine, image: OciImage, text: str) -> None:
+    machine.node.program.wait_for_log(f"{image.target} (prepared): {text}")
 
 
 def test_a_pull_finds_the_image_unpacked_but_still_needs_its_secret(fleet: Fleet) -> None:
@@ -120,7 +119,7 @@ def test_a_pull_finds_the_image_unpacked_but_still_needs_its_secret(fleet: Fleet
     new_bytes = sum(len(image.blobs[layer]) for layer in image.layers[1:])
     pull(first, name)
     for machine in others:
-        wait_for_log(machine, image, "ready")
+        wait_for_state(machine, image, "ready")
     for layer in image.layers[1:]:
         assert fleet.registry.sent_of(str(layer)) == pytest.approx(len(image.blobs[layer]), abs=100)
 
@@ -141,7 +140,7 @@ def test_a_pull_finds_the_image_unpacked_but_still_needs_its_secret(fleet: Fleet
         node.program.wait_until(lambda c=containerd: "peerd" not in c.ctr("leases", "ls").stdout, "without a lease")
         node.program.wait_until(lambda c=containerd, left=left: c.blobs() & new_layers == left, "with these layers")
         assert containerd.ctr("snapshots", "ls").stdout.count("Committed") == 3
-        assert node.metric("peerd_delivered_bytes_total") - sum(machine.served().values()) == new_bytes
+        node.wait_for_metric("peerd_delivered_bytes_total", sum(machine.served().values()) + new_bytes)
     assert [machine.node.metric("peerd_bypassed_bytes_total") for machine in fleet.machines] == [0] * 5
     savings = json.loads(first.node.ask("/api/v1/savings").body)
     assert savings["saved_share"] == pytest.approx(4 / 5, abs=0.01)
@@ -160,7 +159,7 @@ def test_a_manifest_cannot_bring_the_layer_of_another_repository_to_a_node(fleet
     pull(first, fleet.registry.publish(image_of([decoy], label="decoy"), "decoy"))
     forged = image_of([decoy], label="forged", compressed=[secret.blobs[secret.layers[0]]])
     pull(first, fleet.registry.publish(forged, "app", "forged"))
-    wait_for_log(victim, forged, f"failed: no node has {secret.layers[0]} as a part of this repository")
+    wait_for_state(victim, forged, f"failed: no node has {secret.layers[0]} as a part of this repository")
     assert secret.layers[0].hex not in f"{victim.contents()} {victim.containerd.blobs()}"
     for target in ("/api/v1/status", "/api/v1/goals"):
         reply = victim.node.ask(target)
@@ -185,7 +184,7 @@ def test_nodes_unpack_the_lower_layer_while_the_first_pull_waits_for_the_last(
             assert not call.done()
         call.result()
     for machine in others:
-        wait_for_log(machine, image, "ready")
+        wait_for_state(machine, image, "ready")
         served = sum(machine.served().values())
         pull(machine, name)
         assert sum(machine.served().values()) - served < 10_000
@@ -216,4 +215,4 @@ def test_preparing_ends_with_a_cancelled_pull_and_begins_again_with_the_next(fle
         wait_until_given_up([follower, second], image, snapshot)
     assert hold.asked_by <= {first.host.address}
     pull(second, name)
-    wait_for_log(follower, image, "ready")
+    wait_for_state(follower, image, "ready")

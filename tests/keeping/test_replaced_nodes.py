@@ -19,6 +19,7 @@ from tests.support.hub_client import Client, contents
 from tests.support.made import content
 from tests.support.nodes import INSECURE, Node, end_node, joining, running_nodes, start_node
 from tests.support.registry import AUTHORIZATION, PASSWORD, USER, Registry, running_registry
+from tests.support.waiting import wait_until
 from tests.support.wire import Wire
 
 pytestmark = pytest.mark.system
@@ -148,5 +149,8 @@ def test_ls_and_metrics_say_that_it_exists_only_in_the_cluster(replaced: Cluster
     [row] = [line for line in peerd(replaced.nodes[0], "ls").stdout.splitlines() if f"kept  {PUBLIC}" in line]
     assert "2 of 2" in row
     assert "exists only in the cluster" in row
-    assert sum(node.metric("peerd_kept_only_in_cluster") for node in replaced.nodes) >= 4
-    assert not any(node.metric("peerd_kept_missing_copies") for node in replaced.nodes)
+    wait_until(
+        lambda: sum(node.metric("peerd_kept_only_in_cluster") for node in replaced.nodes), holds=lambda n: n >= 4
+    )
+    for node in replaced.nodes:
+        node.wait_for_metric("peerd_kept_missing_copies", 0)

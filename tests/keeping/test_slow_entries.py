@@ -10,7 +10,7 @@ from app.keeping import fetcher
 from tests.consent.in_process import local_node
 from tests.keeping.lists import write_list
 from tests.support.origin import Origin, file
-from tests.support.waiting import becomes_true
+from tests.support.waiting import wait_until
 from tests.upstream.conversation import Asked, Wire
 
 pytestmark = pytest.mark.system
@@ -40,8 +40,8 @@ def test_entry_is_kept_while_slow_ones_of_its_host_download(
     urls, path = [origin.url + name for name in names], tmp_path / "keep.yaml"
     write_list(path, urls)
     with local_node(tmp_path, "--keep-file", str(path)) as node:
-        assert becomes_true(lambda: states() == ["fetching"] * len(urls))
+        wait_until(lambda: states() == ["fetching"] * len(urls))
 
         write_list(path, [*urls, f"{origin.url}/quick"])
 
-        assert becomes_true(lambda: states() == [*["fetching"] * len(urls), "ready"])
+        wait_until(lambda: states() == [*["fetching"] * len(urls), "ready"])

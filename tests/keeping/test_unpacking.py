@@ -6,7 +6,7 @@ import os
 import shutil
 import subprocess
 import tempfile
-from collections.abc import AsyncIterator, Callable, Iterator
+from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -39,6 +39,7 @@ from app.settings import load_settings
 from tests.containerd.daemon import Containerd
 from tests.containerd.releases import containerd_2
 from tests.support.oci import OciImage, build_image, image_of, layer
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.system
 
@@ -134,12 +135,6 @@ async def running(containerd: Containerd, folder: Path, reserve: int = RESERVE) 
         tasks.create_task(unpacker.run(), name="leases")
         await asyncio.sleep(0)
         yield Node(unpacker, images, facts)
-
-
-async def until(holds: Callable[[], object]) -> None:
-    async with asyncio.timeout(30):
-        while not holds():
-            await asyncio.sleep(0.05)
 
 
 def snapshots(containerd: Containerd) -> int:

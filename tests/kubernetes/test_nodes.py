@@ -74,19 +74,14 @@ def reasons(server: Server, pod: str) -> list[tuple[str, int]]:
     return [(event["reason"], event["count"]) for event in server.events_of(pod)]
 
 
-def wait_for(server: Server, node: Node, *expected: str, count: int = 1) -> None:
+def wait_for_events(server: Server, node: Node, *expected: str, count: int = 1) -> None:
     """Wait until the node's pod has these events. `count` is that of the last one."""
     pod = node.name.replace("node", "peerd")
-
-    def is_complete() -> bool:
-        counts = dict(reasons(server, pod))
-        return counts.keys() >= set(expected) and counts[expected[-1]] == count
-
-    node.program.wait_until(is_complete, f"reporting {expected}, x{count}")
-
-
-def wait_for_log(node: Node, text: str, count: int = 1) -> None:
-    node.program.wait_until(lambda: node.program.log.read_text().count(text) >= count, f"logging {text!r}, x{count}")
+    node.program.wait_until(
+        lambda: dict(reasons(server, pod)),
+        f"reporting {expected}, x{count}",
+        holds=lambda counts: counts.keys() >= set(expected) and counts[expected[-1]] == count,
+    )
 
 
 def fetch(node: Node, url: str) -> bytes:
@@ -100,14 +95,14 @@ def fetch(node: Node, url: str) -> bytes:
 def test_events_of_two_nodes(server: Server, two_nodes: tuple[Node, Node], blob_store: BlobStore) -> None:
     first, second = two_nodes
     for node in two_nodes:
-        wait_for(server, node, "P2PInitializing", "P2PConnected")
+        wait_for_events(server, node, "P2PInitializing", "P2PConnected")
     url, data = blob_store.publish("shared", 3 << 20)
     assert fetch(first, url) == data
     assert fetch(second, url) == data
-    wait_for(server, second, "P2PActive")
+    wait_for_events(server, second, "P2PActive")
     first.program.end()
-    wait_for(server, first, "P2PDisconnected")
-    wait_for(server, second, "P2PDisconnected")
+    wait_for_events(server, first, "P2PDisconnected")
+    wait_for_events(server, second, "P2PDisconnected")
     assert [reason for reason, _ in reasons(server, "peerd-2")] == [
         "P2PInitializing",
         "P2PConnected",
@@ -137,7 +132,7 @@ def test_events_of_two_nodes(server: Server, two_nodes: tuple[Node, Node], blob_
 def test_mirror_fault_is_reported(fake_server: FakeApiServer, start: Start, tmp_path: Path) -> None:
     files = ("--containerd-socket", str(tmp_path / "sock"), "--hosts-dir", str(tmp_path / "certs.d"))
     node = start(1, "--hosts", "ghcr.io", *files)
-    wait_for(fake_server, node, "P2PMirror")
+    wait_for_events(fake_server, node, "P2PMirror")
     (event,) = (event for event in fake_server.events_of("peerd-1") if event["reason"] == "P2PMirror")
     sentence = "P2P proxy checked containerd for instance peerd-1: containerd does not use this node as a mirror: containerd: no answer at "
     assert event["type"] == "Warning"
@@ -147,7 +142,7 @@ def test_mirror_fault_is_reported(fake_server: FakeApiServer, start: Start, tmp_
 @pytest.mark.system
 def test_unmirrored_registry_is_reported(fake_server: FakeApiServer, start: Start, tmp_path: Path) -> None:
     with unmirrored_image(tmp_path) as options:
-        wait_for(fake_server, start(1, *options), "P2PUnmirrored")
+        wait_for_events(fake_server, start(1, *options), "P2PUnmirrored")
     (event,) = (event for event in fake_server.events_of("peerd-1") if event["reason"] == "P2PUnmirrored")
     assert "other.test (1 image, 1.0 GiB)" in event["message"]
 
@@ -155,10 +150,10 @@ def test_unmirrored_registry_is_reported(fake_server: FakeApiServer, start: Star
 @pytest.mark.system
 def test_reconnection_increases_count(fake_server: FakeApiServer, two_nodes: tuple[Node, Node]) -> None:
     first, second = two_nodes
-    wait_for(fake_server, second, "P2PConnected")
+    wait_for_events(fake_server, second, "P2PConnected")
     with first.program.stopped():
-        wait_for(fake_server, second, "P2PDisconnected")
-    wait_for(fake_server, second, "P2PConnected", count=2)
+        wait_for_events(fake_server, second, "P2PDisconnected")
+    wait_for_events(fake_server, second, "P2PConnected", count=2)
     assert len(fake_server.events_of("peerd-2")) == 3, "there is one event for each reason"
 
 
@@ -168,7 +163,7 @@ def test_events_during_outage_are_written_once(
     fake_server: FakeApiServer, two_nodes: tuple[Node, Node], blob_store: BlobStore, fault: str
 ) -> None:
     first, second = two_nodes
-    wait_for(fake_server, second, "P2PConnected")
+    wait_for_events(fake_server, second, "P2PConnected")
     if fault == "stopped":
         fake_server.stop()
     else:
@@ -176,15 +171,15 @@ def test_events_during_outage_are_written_once(
     url, data = blob_store.publish("meanwhile", 2 << 20)
     assert fetch(first, url) == data
     assert fetch(second, url) == data, "downloads do not need the API server"
-    wait_for_log(second, "queued the Kubernetes event P2PActive")
+    second.program.wait_for_log("queued the Kubernetes event P2PActive")
     with first.program.stopped():
-        wait_for_log(second, "queued the Kubernetes event P2PDisconnected")
-    wait_for_log(second, "queued the Kubernetes event P2PConnected", count=2)
-    wait_for_log(second, "cannot write the Kubernetes event")
+        second.program.wait_for_log("queued the Kubernetes event P2PDisconnected")
+    second.program.wait_for_log("queued the Kubernetes event P2PConnected", count=2)
+    second.program.wait_for_log("cannot write the Kubernetes event")
     if fault == "stopped":
         fake_server.start()
     fake_server.faults.drops_responses = False
-    wait_for(fake_server, second, "P2PActive", "P2PDisconnected", "P2PConnected", count=2)
+    wait_for_events(fake_server, second, "P2PActive", "P2PDisconnected", "P2PConnected", count=2)
     assert sorted(reasons(fake_server, "peerd-2")) == [
         ("P2PActive", 1),
         ("P2PConnected", 2),
@@ -210,7 +205,7 @@ class TestZone:
         fake_server.faults.delay_seconds = 3600.0
         node = ready(start(1, *INSECURE))
         assert node.members()["node-1"]["zone"] in ("", None)
-        assert "no zone: Kubernetes did not answer within 5 s" in node.program.log.read_text()
+        node.program.wait_for_log("no zone: Kubernetes did not answer within 5 s")
 
 
 @pytest.mark.system
@@ -237,7 +232,7 @@ class TestStartupTaint:
         new.program.wait_until(lambda: fake_server.asked.count(("PATCH", "/api/v1/nodes/worker-2", 403)) > 1, "refused")
         fake_server.faults.forbidden = set()
         new.program.wait_until(lambda: fake_server.taints("worker-2") == ["gpu"], "without its taint")
-        assert new.program.log.read_text().count(f"cannot remove the taint {TAINT}") == 1
+        assert len(new.program.wait_for_log(f"cannot remove the taint {TAINT}")) == 1
 
 
 @pytest.mark.system
@@ -259,13 +254,13 @@ class TestFaults:
 
     def test_silent_server_does_not_delay_shutdown(self, fake_server: FakeApiServer, start: Start) -> None:
         node = ready(start(1, *INSECURE, "--zone", "mine"))
-        wait_for(fake_server, node, "P2PInitializing")
+        wait_for_events(fake_server, node, "P2PInitializing")
         fake_server.faults.delay_seconds = 3600.0
         end_node(node)
 
     def test_pod_without_service_account(self, fake_server: FakeApiServer, start: Start, tmp_path: Path) -> None:
         node = ready(start(1, *INSECURE, KUBERNETES_SERVICE_PORT=""))
-        assert "this pod has no service account" in node.program.log.read_text()
+        node.program.wait_for_log("this pod has no service account")
         assert fake_server.asked == []
 
     def test_failed_start_is_reported(self, fake_server: FakeApiServer, start: Start) -> None:

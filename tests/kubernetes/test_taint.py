@@ -18,7 +18,7 @@ from tests.helm.api_server import Request
 from tests.helm.chart import render
 from tests.kubernetes.fake_server import NAMESPACE, FakeApiServer
 from tests.kubernetes.kube_apiserver import KubeApiserver
-from tests.support.waiting import becomes_true
+from tests.support.waiting import until, wait_until
 
 Server = FakeApiServer | KubeApiserver
 KEY = "example.com/peerd"
@@ -78,9 +78,9 @@ async def test_taint_of_a_late_registration_is_removed(fake_server: FakeApiServe
     add_node(fake_server, "own", KEY, "karpenter.sh/unregistered")
     keeping = asyncio.create_task(keep_untainted(api_of(fake_server, tmp_path), KEY, pause_seconds=0.1))
     try:
-        assert await asyncio.to_thread(becomes_true, lambda: fake_server.taints("own") == ["karpenter.sh/unregistered"])
+        await until(lambda: fake_server.taints("own") == ["karpenter.sh/unregistered"])
         fake_server.set_taints("own", KEY)
-        assert await asyncio.to_thread(becomes_true, lambda: not fake_server.taints("own"))
+        await until(lambda: not fake_server.taints("own"))
     finally:
         keeping.cancel()
         await asyncio.wait([keeping])
@@ -127,7 +127,7 @@ def test_policy_allows_only_the_removal(kube_apiserver: KubeApiserver) -> None:
 
     gpu = {"key": "gpu", "effect": "NoSchedule"}
     removal = {"spec": {"taints": [gpu]}}
-    assert becomes_true(lambda: may("peerd", "own", removal) and not may("peerd", "other", removal))
+    wait_until(lambda: may("peerd", "own", removal) and not may("peerd", "other", removal))
     assert may("peerd-startup-taint", "other", removal)
     for account in ("peerd", "peerd-startup-taint"):
         for patch in (

@@ -3,7 +3,6 @@
 import json
 import re
 import subprocess
-import time
 import urllib.parse
 import urllib.request
 from collections.abc import Callable, Iterator, Sequence
@@ -11,8 +10,6 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
-
-import pytest
 
 from tests.containerd.network import Host
 from tests.support import yaml_texts
@@ -114,17 +111,12 @@ class Prometheus:
         return [rule for group in self._ask("rules")["groups"] for rule in group["rules"]]
 
     def wait_until(self, holds: Callable[[], bool], what: str) -> None:
-        """Poll until a condition holds. The test fails after a timeout, or if Prometheus ends."""
-        deadline = time.monotonic() + HOLDS_WITHIN_SECONDS
-        while not holds():
-            if not self.program.runs:
-                pytest.fail(f"{self.program.name} ended\n{self.program.tail()}")
-            if time.monotonic() > deadline:
-                now = sorted(
-                    {(alert["labels"]["alertname"], alert["state"]) for alert in self._ask("alerts")["alerts"]}
-                )
-                pytest.fail(f"not {what} within {HOLDS_WITHIN_SECONDS:.0f} s; there are {now}\n{self.program.tail()}")
-            time.sleep(0.02)
+        """`Program.wait_until`, often enough for short alerts. A failure shows the alerts' states."""
+
+        def look() -> tuple[bool, set[tuple[str, str]]]:
+            return holds(), {(alert["labels"]["alertname"], alert["state"]) for alert in self._ask("alerts")["alerts"]}
+
+        self.program.wait_until(look, what, holds=lambda seen: seen[0], seconds=HOLDS_WITHIN_SECONDS, pause=0.02)
 
     def _ask(self, what: str, **arguments: str) -> dict[str, Any]:
         url = f"http://{self.address}/api/v1/{what}?{urllib.parse.urlencode(arguments)}"

@@ -247,11 +247,11 @@ def test_alerts_for_kept_content(prometheus: Prometheus, new_folder: Callable[[]
     with serving(images):
         options = (*config, *QUICK, "--registry", f"{NAME}=http://127.0.0.1:{images.port}")
         with running_alone(folder, *options) as node:
-            node.program.wait_until(lambda: node.metric("peerd_goals", state="ready") == 1, "keeping the image")
+            node.wait_for_metric("peerd_goals", 1, state="ready")
         images.delete("app")
         with running_alone(folder, *options, "--cache-size", "1MiB") as node:
             prometheus.scrape("peerd-keeping", [node])
-            node.program.wait_until(lambda: node.metric("peerd_kept_only_in_cluster") == 1, "noticing the deletion")
+            node.wait_for_metric("peerd_kept_only_in_cluster", 1)
             (folder / "peerd.yaml").write_text("keep: app")
             wait_for_alerts(prometheus, "peerd-keeping", KEEPING_ALERTS)
 

@@ -15,7 +15,7 @@ from tests.conftest import Cluster
 from tests.metrics.prometheus import ROOT, promtool
 from tests.support import made
 from tests.support.blob_store import BlobStore
-from tests.support.nodes import Node, wait_until_agreed
+from tests.support.nodes import AtLeast, Node, wait_until_agreed
 from tests.support.registry import AUTHORIZATION, Registry
 from tests.support.trap import FORBIDDEN_HOST, trap
 
@@ -96,8 +96,8 @@ def nodes(cluster: Cluster, htpasswd_registry: Registry, blob_store: BlobStore) 
         with trap() as port:
             assert node.ask(f"/blobs/http://{FORBIDDEN_HOST}:{port}/file").status == 403
     # A client can have the last byte before the node has measured the source's response.
-    measured = [f"peerd_{source}_response_speed_mib_per_second_count" for source in ("peer", "upstream")]
-    nodes[1].program.wait_until(lambda: all(nodes[1].metric(name) for name in measured), "done with its transfers")
+    for source in ("peer", "upstream"):
+        nodes[1].wait_for_metric(f"peerd_{source}_response_speed_mib_per_second_count", AtLeast(1))
     return nodes
 
 

@@ -19,6 +19,7 @@ from app.observability import labels as labels_module
 from app.observability.labels import NAME_LENGTH_MAX, Label, Labels
 from app.operations.items import CLUSTER_ITEMS_MAX, ClusterItems, Items
 from tests.operations.other_nodes import FakeOtherNodes
+from tests.support.virtual_time import in_virtual_time
 
 
 def add(labels: Labels, *many: Label) -> None:
@@ -138,10 +139,14 @@ class Thousand(FakeOtherNodes):
         return answers.get(name, listed(item(None, 5)))
 
 
+@in_virtual_time
 async def test_thousand_nodes(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def without_thread(function, *arguments):
+        return function(*arguments)
+
+    monkeypatch.setattr(asyncio, "to_thread", without_thread)
     others = Thousand()
     cluster = ClusterItems(cast("Items", Own()), others)
-    monkeypatch.setattr("app.operations.items.CLUSTER_SECONDS", 2.0)
     found, same = await asyncio.gather(*(cluster.for_client(10, ["failed"]) for _ in range(2)))
     assert found == same
     assert [(one.name, one.nodes, one.complete_nodes, one.held_bytes) for one in found.items] == [

@@ -1,8 +1,7 @@
 """Tests of `loads`: nodes are asked for their load only while a client watches."""
 
-import asyncio
 import json
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 from dataclasses import replace
 
 import pytest
@@ -15,6 +14,7 @@ from app.operations import loads
 from app.operations.loads import Loads
 from app.swarm.protocol import DOCUMENT_SIZE_MAX
 from tests.operations.other_nodes import FakeOtherNodes
+from tests.support.waiting import until
 
 IDLE = Load(0, 100, 0, 0, 0, 0, 0, 0, 0)
 LAYER = Received("reg.test/app", "0" * 32, 100, 60, 1, 1000)
@@ -47,12 +47,6 @@ def _without_delays(monkeypatch: pytest.MonkeyPatch) -> None:
 async def tasks() -> AsyncIterator[Tasks]:
     async with Tasks() as tasks:
         yield tasks
-
-
-async def until(holds: Callable[[], bool]) -> None:
-    async with asyncio.timeout(20):
-        while not holds():
-            await asyncio.sleep(0)
 
 
 def used(loads: Loads, name: str) -> int | None:

@@ -104,7 +104,7 @@ def test_names_follow_consent_and_survive_a_restart(world: World, tmp_path: Path
     with running_alone(tmp_path, *world.options, "--consent", consent) as node:
         public, private = read_everything(node, world)
         shown = {"auto": public, "cluster": public | private, "upstream": set()}[consent]
-        transfers = json.loads(node.ask("/api/v1/transfers").body)["transfers"]
+        transfers = node.transfers()
         assert {one["name"].partition("@")[0] for one in transfers if one["name"]} == shown
         node.program.end()
         node.program.start_again()

@@ -16,6 +16,7 @@ from app.operations.jobs import RUNNING_MAX, TooManyJobs
 from app.operations.preheat import NodePreheat, Preheat, Preheats, choose
 from app.operations.puller import Puller, PullJob
 from tests.operations.other_nodes import FakeOtherNodes
+from tests.support.waiting import until
 
 GOOD, BAD = "host/good:1", "host/bad:1"
 
@@ -76,9 +77,7 @@ async def run(fake_nodes: FakeNodes, *references: str, count: int | None = None)
             "a", "", cast("Puller", FakePuller(fake_nodes)), fake_nodes, tasks=tasks, rng=random.Random(1)
         )
         preheat = preheats_.start(references, count)
-        async with asyncio.timeout(20):
-            while not preheat.ended:
-                await asyncio.sleep(0)
+        await until(lambda: preheat.ended)
         assert preheats_.get(preheat.id) is preheat
     return preheat
 

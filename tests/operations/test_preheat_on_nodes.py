@@ -81,13 +81,11 @@ def test_an_image_is_preheated_on_all_nodes_from_one_copy(
             assert one["whole"], one
             assert one["verified"], one
         # The node now serves clients from its cache.
-        before = node.metric("peerd_served_bytes_total", source="cache")
-        for blob in built.blobs:
-            answer = node.ask(f"/v2/all/blobs/{blob.digest}?ns={NAME}")
-            assert answer.body == blob.data
-            assert answer.headers["cache-status"] == "peerd; hit"
-        served = node.metric("peerd_served_bytes_total", source="cache") - before
-        assert served == sum(len(blob.data) for blob in built.blobs)
+        with node.counting("peerd_served_bytes_total", sum(len(blob.data) for blob in built.blobs), source="cache"):
+            for blob in built.blobs:
+                answer = node.ask(f"/v2/all/blobs/{blob.digest}?ns={NAME}")
+                assert answer.body == blob.data
+                assert answer.headers["cache-status"] == "peerd; hit"
 
 
 def test_only_the_manifest_of_this_platform_is_preheated(
@@ -143,10 +141,10 @@ def test_cached_content_is_not_fetched_again(
 ) -> None:
     built = images.publish("twice", layer("twice"))
     assert preheat(f"{NAME}/twice:1").state == "finished"
-    received = [node.metric("peerd_received_bytes_total") for node in nodes]
+    received = [node.settled_metric("peerd_received_bytes_total") for node in nodes]
     again = preheat(f"{NAME}/twice:1")
     assert {node.done_bytes for node in again.nodes} == {built.size}
-    assert [node.metric("peerd_received_bytes_total") for node in nodes] == received
+    assert [node.settled_metric("peerd_received_bytes_total") for node in nodes] == received
 
 
 def test_a_wrong_reference_does_not_affect_the_others(

@@ -22,6 +22,7 @@ from app.operations import puller as puller_module
 from app.operations.puller import Puller, PullJob
 from app.reading.library import Found, Readable
 from tests.content.core import CHUNK, Behaviour, FakeSource, RunningCore, good, pattern, read, running_core
+from tests.support.waiting import hold_until
 
 DATA = pattern(5 * CHUNK + 1)
 
@@ -29,9 +30,9 @@ DATA = pattern(5 * CHUNK + 1)
 class OneFile:
     """A library with only this file."""
 
-    def __init__(self, it: RunningCore) -> None:
+    def __init__(self, it: RunningCore, data: bytes = DATA) -> None:
         self._heart = it
-        self.found = Found(*it.content(DATA))
+        self.found = Found(*it.content(data))
         self.was_background = False
 
     async def find(self, _location: Location) -> Found:
@@ -55,19 +56,20 @@ def puller_of(it: RunningCore, library: object) -> Puller:
 
 async def test_a_pull_ends_when_the_chunks_are_stored(tmp_path: Path) -> None:
     may_finish = threading.Event()
+    chunk = DATA[:CHUNK]  # A reader continues with a second chunk only when the first is stored.
 
     def finishes_late(behaviour: Behaviour, data: bytes, span: ByteRange, sink: Sink) -> None:
         good(behaviour, data, span, sink)
-        may_finish.wait(10)
+        hold_until(may_finish)
 
-    async with running_core(tmp_path, [FakeSource(DATA, [Behaviour(finishes_late)])]) as it:
-        library = OneFile(it)
+    async with running_core(tmp_path, [FakeSource(chunk, [Behaviour(finishes_late)])]) as it:
+        library = OneFile(it, chunk)
         job = PullJob(PullInstruction("1", ("http://upstream.test/file",)))
         pull = asyncio.create_task(puller_of(it, library).pull(job))
         assert library.found.entry is not None
         with it.reader.reading(library.found.content, library.found.entry) as another:
-            assert await read(another) == DATA  # The reader gets every byte
-        assert not library.found.entry.whole  # before any chunk is stored.
+            assert await read(another) == chunk  # The reader gets every byte
+        assert not library.found.entry.present  # before the chunk is stored.
         await asyncio.sleep(0.05)
         assert not pull.done()
         may_finish.set()

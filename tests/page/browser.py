@@ -6,7 +6,6 @@ import os
 import select
 import signal
 import subprocess
-import time
 from collections import deque
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
@@ -17,6 +16,7 @@ from typing import Any
 import pytest
 
 from tests.support.needs import installed
+from tests.support.waiting import wait_until
 
 SECONDS_MAX = 60.0
 OPTIONS = (
@@ -99,12 +99,8 @@ class Browser:
         self._call("Input.dispatchKeyEvent", type="keyUp", **fields)
 
     def wait_until(self, holds: Callable[[], object], what: str) -> None:
-        """Poll until a condition holds. A timeout fails the test with the text of the page."""
-        deadline = time.monotonic() + SECONDS_MAX
-        while not holds():
-            if time.monotonic() > deadline:
-                pytest.fail(f"not {what} within {SECONDS_MAX:.0f} s; the page shows:\n{self.text('body')}")
-            time.sleep(0.05)
+        """`waiting.wait_until`, which shows the text of the page after a failure."""
+        wait_until(holds, what, explain=lambda: f"the page shows:\n{self.text('body')}")
 
     def wait_for(self, selector: str, text: str) -> None:
         """Wait until an element contains this text."""

@@ -18,15 +18,14 @@ from tests.containerd.releases import Programs, containerd_1, containerd_2
 from tests.platforms.platforms import FOLDER, PLATFORMS, Platform
 from tests.support.commands import completed
 from tests.support.machine import Machine, machine
-from tests.support.nodes import Node, running_nodes, wait_until_agreed
+from tests.support.nodes import AtLeast, Node, running_nodes, wait_until_agreed
 from tests.support.oci import OciImage, build_image
 from tests.support.registry import PASSWORD, USER, Registry, running_registry
-from tests.support.waiting import becomes_true
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.system
 
 MIB = 1 << 20
-START_SECONDS_MAX = 30.0
 DOCUMENTED = {"aks", "containerd-2", "eks-containerd-2", "gke", "k3s", "kind", "rke2", "talos"}
 """The platforms in docs/platforms.md."""
 
@@ -53,7 +52,7 @@ class Kubelet:
             self._process = self._machine.run(
                 lambda: subprocess.Popen(command, env=self._programs.environ, stdout=log, stderr=subprocess.STDOUT)
             )
-        assert becomes_true(lambda: self._ctr("version").returncode == 0, START_SECONDS_MAX), self._log.read_text()
+        wait_until(lambda: self._ctr("version").returncode == 0, explain=self._log.read_text)
 
     def stop(self) -> None:
         if self._process is not None:
@@ -153,10 +152,9 @@ def test_second_pull_comes_from_peer(
 ) -> None:
     store, node, (image, name) = stores[access], nodes[1], pulled[access]
     kubelet.run(kubelet.mirrors(store.registry, node).start)
-    before = node.metric("peerd_received_bytes_total", source="peer")
-    kubelet.pull(name, *store.credential)
     size = sum(map(len, image.blobs.values()))
-    assert node.metric("peerd_received_bytes_total", source="peer") - before >= 0.95 * size
+    with node.counting("peerd_received_bytes_total", AtLeast(0.95 * size), source="peer"):
+        kubelet.pull(name, *store.credential)
     assert store.registry.sent(image) <= 1.05 * size
 
 
@@ -167,9 +165,9 @@ def test_mirrors_survive_restarts(kubelet: Kubelet, stores: dict[str, PublishedR
     kubelet.run(mirrors.start)
 
     def served_after_restart() -> float:
-        before = node.metric("peerd_served_bytes_total")
+        before = node.settled_metric("peerd_served_bytes_total")
         kubelet.pull(name)
-        return node.metric("peerd_served_bytes_total") - before
+        return node.settled_metric("peerd_served_bytes_total") - before
 
     kubelet.stop()
     kubelet.start()

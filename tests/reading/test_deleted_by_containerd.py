@@ -18,6 +18,7 @@ from app.reading.resolver import Resolver
 from tests.containerd.sharing import shared
 from tests.content.core import CHUNK, UPSTREAM, Behaviour, FakeSource, Sources, no_limits, pattern
 from tests.content.faults import consistent_liar
+from tests.support.waiting import WITHIN_SECONDS
 
 
 async def test_blob_deleted_while_hashed_is_replaced_by_upstream(
@@ -44,7 +45,7 @@ async def test_open_blob_that_cannot_be_hashed_any_more_is_replaced_by_upstream(
         content = Content(entry.meta.key, Digest.of(data), len(data), Stat(len(data), None), UPSTREAM)
         held = entry.file()
         store._set_shared(Inventory())
-        async with asyncio.timeout(5):
+        async with asyncio.timeout(WITHIN_SECONDS):
             assert await core.read(content, entry) == data
         del held
         await core.assert_nothing_is_left_behind()

@@ -20,6 +20,7 @@ from app.errors import DigestMismatch
 from app.fetching import proofs as proof
 from tests.content.core import CHUNK, Behaviour, FakeOffer, FakeSource, good, pattern, read, running_core
 from tests.content.faults import consistent_liar, honest
+from tests.support.waiting import hold_until, until
 
 DATA = pattern(6 * CHUNK + 100)
 DIGEST = Digest.of(DATA)
@@ -154,7 +155,7 @@ async def test_cancelled_reader_does_not_break_verification(tmp_path: Path, monk
 
     def slow_update(running, part):
         begun.set()
-        may_continue.wait(10)
+        hold_until(may_continue)
         return update(running, part)
 
     async with running_core(tmp_path, [FakeSource(DATA)]) as core:
@@ -168,8 +169,7 @@ async def test_cancelled_reader_does_not_break_verification(tmp_path: Path, monk
         monkeypatch.setattr(proof, "updated", slow_update)
         content, entry = core.content(DATA, digest=DIGEST)
         leaving = asyncio.create_task(core.proofs.prove(content, entry))
-        while not begun.is_set():
-            await asyncio.sleep(0.001)
+        await until(begun.is_set)
         leaving.cancel()
         with pytest.raises(asyncio.CancelledError):
             await leaving
@@ -272,10 +272,12 @@ async def test_purged_entry_leaves_no_running_verification(tmp_path: Path) -> No
         assert len(core.proofs._running) == 1
         core.cache.forget(entry)
         del content, entry
-        async with asyncio.timeout(20):
-            while core.proofs._running:  # A thread releases its last references shortly after its result.
-                gc.collect()
-                await asyncio.sleep(0.01)
+
+        def running() -> int:
+            gc.collect()
+            return len(core.proofs._running)
+
+        await until(lambda: running() == 0)  # A thread releases its last references shortly after its result.
 
 
 async def test_eight_files_are_hashed_at_the_same_time(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -76,8 +76,9 @@ def test_unknown_client_gets_no_response(cluster: Cluster, tmp_path: Path, clien
     for _ in range(ATTEMPTS):
         assert first_bytes(cluster.port(listener), tls) == b""
     if listener == "peer":
-        matching_lines = rejections_matching(cluster, UNKNOWN_CLIENTS[client_kind])
-        assert matching_lines, cluster.nodes[0].program.tail()
+        matching_lines = cluster.nodes[0].program.wait_until(
+            lambda: rejections_matching(cluster, UNKNOWN_CLIENTS[client_kind]), "logging the rejection"
+        )
         assert len(matching_lines) == len(set(matching_lines)), "each reason is logged once a minute"
 
 

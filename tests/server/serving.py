@@ -1,8 +1,6 @@
 """Opens listeners of all kinds for a test's application."""
 
-import asyncio
 import os
-from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager
 from typing import Any
 
@@ -33,9 +31,3 @@ def for_peers(
 
 async def send_file(send: Send, fd: int, offset: int, count: int) -> None:
     await send_slice(Slice(OpenFile(os.dup(fd)), offset, count, SourceKind.CACHE), send)
-
-
-async def until(holds: Callable[[], object]) -> None:
-    async with asyncio.timeout(20):
-        while not holds():
-            await asyncio.sleep(0.01)

@@ -18,7 +18,8 @@ from app.server import copying, exchange
 from app.server.messages import send_slice
 from tests.content.core import pattern
 from tests.server.responding import CLOSE, REQUEST, Serve, app_sending, begin
-from tests.server.serving import send_file, until
+from tests.server.serving import send_file
+from tests.support.waiting import hold_until, until
 
 DATA = pattern(24 << 20)
 """More than the kernel buffers for a connection."""
@@ -135,7 +136,7 @@ async def test_bytes_that_are_evicted_after_a_cancellation_are_not_sent(
 
     def slow_read(*arguments: Any) -> int:
         is_reading.set()
-        is_evicted.wait(20)
+        hold_until(is_evicted)
         return read(*arguments)
 
     monkeypatch.setattr(os, "preadv", slow_read)

@@ -12,7 +12,8 @@ from starlette.requests import Request
 
 from app.ending import ClientLeft, ClientStalled
 from tests.server.responding import REQUEST, Serve, app_sending, begin, on_all_listeners
-from tests.server.serving import send_file, until
+from tests.server.serving import send_file
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.usefixtures("frequent_checks")
 

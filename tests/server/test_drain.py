@@ -13,7 +13,8 @@ import pytest
 
 from app.server.listener import Listener
 from tests.server.responding import REQUEST, begin
-from tests.server.serving import for_clients, for_peers, until
+from tests.server.serving import for_clients, for_peers
+from tests.support.waiting import until
 
 DRAIN_SECONDS = 40
 SECONDS_MAX = 20

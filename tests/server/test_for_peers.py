@@ -33,9 +33,10 @@ from app.server.messages import CLIENT_NAMES
 from app.server.sockets import Endpoint, bind
 from app.settings import Address
 from tests.server.responding import Serve, begin
-from tests.server.serving import send_file, until
+from tests.server.serving import send_file
 from tests.support.certificates import written
 from tests.support.needs import installed
+from tests.support.waiting import until
 
 DATA = os.urandom(5 * PIECE_BYTES + 4321)
 SECONDS_MAX = 30

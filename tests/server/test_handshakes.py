@@ -12,7 +12,8 @@ import pytest
 from app.server.for_peers import HANDSHAKE_THREADS
 from tests.security.certificates import client_context
 from tests.server.responding import REQUEST, five_bytes
-from tests.server.serving import for_peers, until
+from tests.server.serving import for_peers
+from tests.support.waiting import hold_until, until
 
 SECONDS_MAX = 20
 
@@ -52,8 +53,9 @@ HELLO = b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03"
 
 @pytest.mark.parametrize("sent", [b"", HELLO], ids=["nothing", "a part of a ClientHello"])
 async def test_incomplete_handshake_times_out(connect, tls, monkeypatch, sent):
-    monkeypatch.setattr("app.server.for_peers.HANDSHAKE_SECONDS", 0.2)
-    assert await response_to_plaintext(connect, sent) == b""
+    with monkeypatch.context() as patch:
+        patch.setattr("app.server.for_peers.HANDSHAKE_SECONDS", 0.2)
+        assert await response_to_plaintext(connect, sent) == b""
     assert await is_served(connect, tls.client)
 
 
@@ -83,7 +85,7 @@ async def test_known_peer_is_served_while_a_handshake_is_computed(connect, tls, 
 
     def compute(*_):
         computing.set()
-        may_end.wait(SECONDS_MAX)
+        hold_until(may_end)
         computing.clear()
 
     monkeypatch.setattr(tls.own.server(), "sni_callback", compute)

@@ -20,7 +20,7 @@ from tests.support.certificates import certify
 from tests.support.commands import output_of
 from tests.support.forked import forked_peerd
 from tests.support.needs import installed
-from tests.support.nodes import NO_CONTAINERD, NO_HUB, Node, end_node, is_ready
+from tests.support.nodes import NO_CONTAINERD, NO_HUB, AtLeast, Node, end_node, is_ready
 from tests.support.program import Program
 
 pytestmark = pytest.mark.system
@@ -155,4 +155,4 @@ def test_dual_stack_and_ipv6_only_nodes_share(tmp_path: Path) -> None:
         assert first_host.inside(lambda: first.ask(target)).body == file.data
         second.program.wait_until(second_knows_keys_of_first, "informed of the first node's keys")
         assert second_host.inside(lambda: second.ask(target)).body == file.data
-        assert second_host.inside(lambda: second.metric("peerd_received_bytes_total", source="peer")) > 0
+        second_host.inside(lambda: second.wait_for_metric("peerd_received_bytes_total", AtLeast(1), source="peer"))

@@ -12,7 +12,7 @@ import pytest
 from app import linux
 from tests.support import made
 from tests.support.certificates import certify
-from tests.support.nodes import running_nodes, wait_until_agreed
+from tests.support.nodes import AtLeast, running_nodes, wait_until_agreed
 from tests.support.origin import Origin, file
 
 ROOT = Path(__file__).parents[2]
@@ -74,4 +74,4 @@ def test_nodes_with_serf_share_a_small_file_over_tls(
         for node in nodes:
             wait_until_agreed(nodes)
             assert node.ask(f"/blobs/{origin.url}/small").body == data
-        assert sum(node.metric("peerd_received_bytes_total", source="peer") for node in nodes) >= len(data)
+        nodes[1].wait_for_metric("peerd_received_bytes_total", AtLeast(len(data)), source="peer")

@@ -15,7 +15,8 @@ from app.server.listener import RECEIVE_BUFFER_BYTES, Listener
 from app.server.sockets import Endpoint, bind
 from app.settings import Address
 from tests.server.responding import begin, respond
-from tests.server.serving import for_clients, for_peers, send_file, until
+from tests.server.serving import for_clients, for_peers, send_file
+from tests.support.waiting import until
 
 SECONDS_MAX = 20
 SHARED_BYTES = 150_000

@@ -9,7 +9,8 @@ import pytest
 from app.server import limits
 from app.server.listener import Listener
 from tests.server.responding import REQUEST, respond
-from tests.server.serving import for_clients, for_peers, until
+from tests.server.serving import for_clients, for_peers
+from tests.support.waiting import until
 
 SECONDS_MAX = 20
 

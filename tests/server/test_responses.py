@@ -11,7 +11,8 @@ import pytest
 
 from app.server.messages import REASON, BodyBrokenOff
 from tests.server.responding import CLOSE, REQUEST, Serve, app_sending, begin, on_all_listeners, respond
-from tests.server.serving import send_file, until
+from tests.server.serving import send_file
+from tests.support.waiting import hold_until, until
 
 pytestmark = pytest.mark.usefixtures("frequent_checks")
 
@@ -193,7 +194,7 @@ async def test_slow_disk_does_not_delay_other_requests(served, file, monkeypatch
 
     def slow_pread(*arguments):
         is_reading.set()
-        assert may_read.wait(20)
+        hold_until(may_read)
         return pread(*arguments)
 
     async def app(scope, receive, send):

@@ -22,6 +22,19 @@ NO_HUB = ("--hub", "hf=http://127.0.0.1:9")
 """An unreachable model hub, so that tests send no requests to the real one."""
 NO_CONTAINERD = ("--containerd-socket", "/nonexistent/containerd.sock")
 """So that nodes do not share the images of this machine's own containerd."""
+QUIET_SECONDS = 0.2
+"""How long a metric must stay the same to count as settled."""
+
+
+@dataclass(frozen=True)
+class AtLeast:
+    """An expected value of a metric: this or more."""
+
+    minimum: float
+
+
+def _meets(expected: float | AtLeast, value: float) -> bool:
+    return value >= expected.minimum if isinstance(expected, AtLeast) else value == expected
 
 
 @dataclass(frozen=True)
@@ -54,13 +67,64 @@ class Node:
         return {member["name"]: member for member in json.loads(self.ask("/api/v1/members").body)["members"]}
 
     def metric(self, name: str, **labels: str) -> float:
-        """The sum of a metric over all samples with these labels."""
+        """The sum of a metric over all samples with these labels, at this moment.
+
+        A client can have its last byte before the node has counted it. So after a transfer, use `wait_for_metric` or
+        `counting`, or `settled_metric` if the test expects no particular value.
+        """
         lines = self.ask("/metrics/prometheus").body.decode().splitlines()
         return sum(
             sample.value
             for family in text_string_to_metric_families("\n".join(line for line in lines if line.startswith(name)))
             for sample in family.samples
             if sample.name == name and labels.items() <= sample.labels.items()
+        )
+
+    def wait_for_metric(self, name: str, expected: float | AtLeast, **labels: str) -> None:
+        """Wait until a metric has this value."""
+        __tracebackhide__ = True
+        what = f"with {name}{labels or ''} at {expected}"
+        self.program.wait_until(partial(self.metric, name, **labels), what, holds=partial(_meets, expected))
+
+    def settled_metric(self, name: str, **labels: str) -> float:
+        """A metric, once the transfers to clients have ended and it has stopped changing.
+
+        A node does not list its transfers from upstream or between peers. Only a time without change shows their end.
+        """
+        self.wait_until_idle()
+        values: list[float] = []
+
+        def last_two() -> list[float]:
+            values.append(self.metric(name, **labels))
+            return values[-2:]
+
+        self.program.wait_until(
+            last_two, f"with a steady {name}", holds=lambda two: two == [two[0]] * 2, pause=QUIET_SECONDS
+        )
+        return values[-1]
+
+    @contextmanager
+    def counting(self, name: str, expected: float | AtLeast, **labels: str) -> Iterator[None]:
+        """Assert that this block adds `expected` to a metric. Earlier transfers do not count."""
+        before = self.settled_metric(name, **labels)
+        yield
+        what = f"adding {expected} to {name}{labels or ''}"
+        self.program.wait_until(lambda: self.metric(name, **labels) - before, what, holds=partial(_meets, expected))
+        if not isinstance(expected, AtLeast):
+            added = self.settled_metric(name, **labels) - before
+            assert added == expected, f"{self.name} added {added} to {name}, not {expected}"
+
+    def transfers(self) -> list[dict[str, Any]]:
+        """The transfers to clients that are in progress, and then the latest ones that have ended."""
+        found: list[dict[str, Any]] = json.loads(self.ask("/api/v1/transfers").body)["transfers"]
+        return found
+
+    def wait_until_idle(self) -> None:
+        """Wait until all transfers to clients have ended. Then their bytes are counted."""
+        self.program.wait_until(
+            lambda: [one for one in self.transfers() if one["state"] in ("waiting", "running")],
+            "without transfers",
+            holds=lambda in_progress: not in_progress,
         )
 
     def sees_alive(self, count: int) -> bool:

@@ -4,24 +4,25 @@ import os
 import re
 import signal
 import subprocess
-import time
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractContextManager, contextmanager, suppress
 from pathlib import Path
-from typing import Any
+from typing import Any, TypeVar
 
 import pytest
 
 from tests.containerd.network import Host
 from tests.support.needs import installed
 from tests.support.ports import listens
+from tests.support.waiting import wait_until
 
-READY_WITHIN_SECONDS = 60.0
 ENDED_WITHIN_SECONDS = 12.0 + 30.0
 """The `--drain-timeout` of hosted nodes, and the time that the chart gives a pod in addition."""
 
 LOG_LINES_SHOWN = 25
+
+T = TypeVar("T")
 
 _PARENT = ThreadPoolExecutor(1, thread_name_prefix="parent")
 """The thread that starts all processes. The kernel kills them when this thread ends (PR_SET_PDEATHSIG of prctl(2)), so
@@ -77,16 +78,28 @@ class Program:
     def wait_until_ready(self) -> None:
         self.wait_until(self._ready, "ready")
 
-    def wait_until(self, holds: Callable[[], bool], what: str) -> None:
-        """Wait until `holds` returns True. Fails with the end of the log after a time-out, or if the process ends."""
-        began = time.monotonic()
-        while not holds():
-            if not self.runs:
-                pytest.fail(f"{self.name} ended with {self._process.returncode}\n{self.tail()}")
-            waited = time.monotonic() - began
-            if waited > READY_WITHIN_SECONDS:
-                pytest.fail(f"{self.name}: not {what} within {READY_WITHIN_SECONDS:.0f} s\n{self.tail()}")
-            time.sleep(0.02 if waited < 2 else 0.1)  # A look at a node's metrics takes 10 ms of CPU time.
+    def wait_until(self, look: Callable[[], T], what: str, *, holds: Callable[[T], object] = bool, **times: float) -> T:
+        """`waiting.wait_until`, which also fails if the process ends, and shows the end of its log."""
+        __tracebackhide__ = True
+
+        def look_while_running() -> T:
+            had_ended = not self.runs  # Asked first: what a process does just before its end still counts.
+            value = look()
+            if had_ended and not holds(value):
+                pytest.fail(f"{self.name} ended with {self._process.returncode}, not {what}\n{self.tail()}")
+            return value
+
+        return wait_until(look_while_running, f"{self.name} {what}", holds=holds, explain=self.tail, **times)
+
+    def logged(self, text: str) -> list[str]:
+        """The lines of the log so far that contain `text`."""
+        return [line for line in self.log.read_text(errors="replace").splitlines() if text in line]
+
+    def wait_for_log(self, text: str, count: int = 1) -> list[str]:
+        """Wait until at least `count` lines of the log contain `text`, and return them."""
+        __tracebackhide__ = True
+        what = f"logging {text!r}, x{count}"
+        return self.wait_until(lambda: self.logged(text), what, holds=lambda lines: len(lines) >= count)
 
     def send(self, number: signal.Signals) -> None:
         """Send a signal to the process, if it runs."""

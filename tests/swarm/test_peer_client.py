@@ -20,6 +20,7 @@ from app.http1 import pool
 from app.server.certificates import Certificates
 from peerd_gossip import Member
 from tests.support.certificates import written
+from tests.support.waiting import wait_until
 from tests.swarm.members import BufferSink, get_chunk, peer_client
 from tests.swarm.speaker import DATA, NAME, speaking
 
@@ -150,9 +151,7 @@ def test_a_slow_chunk_shows_progress_before_it_is_complete(certificates: Certifi
 
     def say(connection: socket.socket, _size: int) -> None:
         connection.sendall(DATA[: 64 * KIB])
-        until = time.monotonic() + 15
-        while not received.data and time.monotonic() < until:
-            time.sleep(0.02)
+        wait_until(lambda: received.data)
         early.append(len(received.data))
         connection.sendall(DATA[64 * KIB :])
 

@@ -21,6 +21,6 @@ def test_sender_learns_of_its_damage_and_is_still_asked(blob_store: BlobStore, t
             file.write(b"rot on the disk")
         wait_until_agreed([receiver, sender])
         assert receiver.ask(f"/blobs/{url}").body == data
-        assert sender.metric("peerd_corrupt_chunks_total", source="cache") == 1
-        assert receiver.metric("peerd_received_bytes_total", source="upstream") <= len(data) // 4
+        sender.wait_for_metric("peerd_corrupt_chunks_total", 1, source="cache")
+        assert receiver.settled_metric("peerd_received_bytes_total", source="upstream") <= len(data) // 4
         assert "wrong checksum" not in receiver.program.log.read_text()

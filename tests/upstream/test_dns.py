@@ -14,6 +14,7 @@ from app.errors import UpstreamDown, UpstreamUnavailable
 from app.upstream.policy.dns import AFTER_SILENCE_SECONDS, LOOKUPS_MAX, TIMEOUT_SECONDS, Lookups, resolve
 from app.upstream.policy.url import Address
 from tests.support.virtual_time import in_virtual_time
+from tests.support.waiting import hold_until
 from tests.upstream.connecting import FakeDns
 
 ADDRESSES = [ip_address("127.0.0.1")]
@@ -149,7 +150,7 @@ def test_blocked_lookups_hold_up_neither_other_lookups_nor_connections(monkeypat
     def blocking(host: str, *arguments, **options):
         if host == "silent.test":
             blocked.release()
-            released.wait(60)
+            hold_until(released)
             raise socket.gaierror(socket.EAI_AGAIN, "Temporary failure in name resolution")
         return getaddrinfo(host, *arguments, **options)
 

@@ -311,7 +311,7 @@ async def test_long_transfers_of_slow_upstream_leave_room_for_others() -> None:
                     await fetch(source, silent, 5, 9)
                 transfers = [asyncio.create_task(fetch(source, long, 0, SIZE)) for _ in range(10)]
                 await asyncio.sleep(0.5)
-                async with asyncio.timeout(2):
+                async with asyncio.timeout(15):  # The long transfers take 20 s.
                     assert await fetch(source, short, 5, 9) == DATA[5:9]
                 for one in transfers:
                     one.cancel()

@@ -14,6 +14,7 @@ from app.content.byte_range import ByteRange
 from app.errors import PeerdError, TooManyConnections
 from app.upstream.source import UpstreamSource
 from tests.support.origin import always, then_close
+from tests.support.waiting import until
 from tests.upstream.conversation import Asked, Wire, in_turn, part, response, serving, upstream
 from tests.upstream.reading import content, etag, fetch, file
 
@@ -147,9 +148,7 @@ async def test_closed_connection_leaves_no_reference_to_the_sink(source, file_at
     try:
         await source.fetch(what, what.location, ByteRange(9, 20), sink)
         del sink
-        async with asyncio.timeout(10):
-            while held() is not None:
-                await asyncio.sleep(0.001)
+        await until(lambda: held() is None)
     finally:
         gc.enable()
 
@@ -166,8 +165,7 @@ async def test_refusal_during_another_response_is_about_connections(source: Upst
     async with upstream(in_turn(script, always(response(status)))) as store, asyncio.timeout(20):
         what = content(file(f"{store.url}/x"), SIZE, etag('"e"'))
         first = asyncio.create_task(fetch(source, what, 0, 9))
-        while not source._connections._receiving:
-            await asyncio.sleep(0.001)
+        await until(lambda: source._connections._receiving)
         with pytest.raises(TooManyConnections):
             await source.fetch(what, what.location, ByteRange(9, 20), None)
         may_end.set()

@@ -34,7 +34,7 @@ from peerd_gossip.replication.messages import (
 from peerd_gossip.replication.store import image_of
 from peerd_gossip.transport.grpc_transport import EXCHANGE, GREET, REFUSALS_MAX
 from tests.gossip.mutations import mutated
-from tests.gossip.nodes import Until
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.system
 
@@ -90,7 +90,7 @@ async def connected(membership: StaticMembership) -> AsyncIterator[tuple[Gossip,
 
 
 @pytest.mark.parametrize("kind", ["hello", "rumours", "digest", "versions", "want", "answer"])
-async def test_corrupt_frames_are_refused_or_harmless(kind: str, until: Until) -> None:
+async def test_corrupt_frames_are_refused_or_harmless(kind: str) -> None:
     timing = StaticTiming(greet_s=0.1)
     async with (
         connected(StaticMembership([], timing=timing)) as (receiver, channel),

@@ -16,7 +16,8 @@ from peerd_gossip.member import split_address
 from peerd_gossip.replication.messages import FRAME_BYTES_MAX, Greeting, Hello, encode_frame, encode_greeting
 from peerd_gossip.transport.channels import Channels
 from peerd_gossip.transport.grpc_transport import CONNECTIONS_MAX, EXCHANGE, GREET, MEMBER_CALLS_MAX
-from tests.gossip.nodes import Authority, Until, alive, node
+from tests.gossip.nodes import Authority, alive, node
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.system
 
@@ -56,9 +57,7 @@ async def closed(reader: asyncio.StreamReader) -> None:
 
 
 @pytest.mark.usefixtures("many_files")
-async def test_connections_without_a_handshake_are_limited_and_time_out(
-    authority: Authority, listener: Gossip, until: Until
-) -> None:
+async def test_connections_without_a_handshake_are_limited_and_time_out(authority: Authority, listener: Gossip) -> None:
     async with AsyncExitStack() as stack, asyncio.timeout(SECONDS_MAX):
         ends = []
         for _ in range(CONNECTIONS_MAX + 10):

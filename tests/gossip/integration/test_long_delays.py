@@ -9,9 +9,10 @@ import pytest
 
 from peerd_gossip import Gossip, GossipConfig, Member, StaticMembership, key_hash
 from peerd_gossip.member import join_address
-from tests.gossip.nodes import INCARNATIONS, Authority, Until
+from tests.gossip.nodes import INCARNATIONS, Authority
 from tests.support.ports import free_port
 from tests.support.slow_line import slow_line
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.system
 
@@ -19,7 +20,7 @@ ROUND_TRIP_S = 0.5
 BLOB = key_hash("blob")
 
 
-async def test_nodes_find_each_other_despite_long_delays(tmp_path: Path, until: Until) -> None:
+async def test_nodes_find_each_other_despite_long_delays(tmp_path: Path) -> None:
     """Uses the default timing. TCP, TLS and HTTP/2 take at least three round trips, and the first request one more."""
     authority = Authority(tmp_path / "ca")
     nodes: list[Gossip] = []

@@ -9,7 +9,7 @@ import pytest
 from peerd_gossip import PeerUnavailable
 from peerd_gossip.member import join_address
 from peerd_gossip.transport.outages import OUTAGES_MAX, PAUSE_S_MAX, WARN_AFTER_S, WARNINGS_MAX, Outages
-from tests.gossip.nodes import Until, running_transport
+from tests.gossip.nodes import running_transport
 from tests.support.clock import Clock
 from tests.support.ports import free_port
 
@@ -69,7 +69,7 @@ class TestOutages:
         assert caplog.messages[-1].endswith("; further warnings of this kind are suppressed for now")
 
 
-async def test_warning_names_address_and_reason(until: Until, caplog: pytest.LogCaptureFixture) -> None:
+async def test_warning_names_address_and_reason(caplog: pytest.LogCaptureFixture) -> None:
     """One address where nothing listens, and one whose listener never answers."""
     caplog.set_level("INFO")
     async with running_transport("127.0.0.1", "a") as (transport, _, _):

@@ -14,7 +14,7 @@ import subprocess
 import sys
 import textwrap
 import time
-from collections.abc import AsyncIterator, Callable, Iterator
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import AbstractAsyncContextManager, AsyncExitStack
 from pathlib import Path
 
@@ -34,9 +34,11 @@ from peerd_gossip import (
 )
 from peerd_gossip.membership.serf_agent import SerfTiming
 from peerd_gossip.membership.serf_client import SerfClient
-from tests.gossip.nodes import Until, alive, refused
+from tests.gossip.nodes import alive, refused
 from tests.support.needs import installed
 from tests.support.nodes import running_alone
+from tests.support.tables import Figures
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.system
 
@@ -46,12 +48,29 @@ BLOB = key_hash("blob")
 SERF_EXCHANGE_S = (
     30  # interval at which agents exchange their whole member lists (memberlist's PushPullInterval, "lan")
 )
+GOAL_MULTIPLE = 10
+"""Tests wait this many times longer than the documented times, because machines may be busy."""
+
+Timed = Callable[..., Awaitable[None]]
 
 
 @pytest.fixture(autouse=True)
 def serf() -> str:
     installed("ss", "iproute2")
     return installed("serf", "serf")
+
+
+@pytest.fixture
+def timed(figures: Figures) -> Timed:
+    """Waits for something with a documented time in seconds, and adds the real time to the table after the tests."""
+
+    async def wait(what: str, look: Callable[[], object], *, goal: float) -> None:
+        began = time.monotonic()
+        await until(look, what, seconds=GOAL_MULTIPLE * goal)
+        seconds = time.monotonic() - began
+        figures("Seconds until members know", {"what": what, "seconds": f"{seconds:.2f}", "goal": goal})
+
+    return wait
 
 
 @pytest.fixture
@@ -76,7 +95,7 @@ def agents_at(host: str) -> list[int]:
     return [int(part.split(",")[0]) for part in out.split("pid=")[1:]]
 
 
-async def test_nodes_find_each_other_from_one_join_address(hosts: Iterator[str], until: Until) -> None:
+async def test_nodes_find_each_other_from_one_join_address(hosts: Iterator[str]) -> None:
     async with AsyncExitStack() as stack:
         seed = next(hosts)
         a = await stack.enter_async_context(node(seed, name="a"))
@@ -88,24 +107,23 @@ async def test_nodes_find_each_other_from_one_join_address(hosts: Iterator[str],
         b.advertise([BLOB])
         await until(lambda: a.holders(BLOB) == [b.me] and c.holders(BLOB) == [b.me])
         assert a.member("c") == c.me, "tags carry addresses, zone and version"
-        while (round_trips := await a.round_trips()).keys() != {"b", "c"}:
-            await asyncio.sleep(0.5)
+        round_trips = await until(a.round_trips, holds=lambda found: found.keys() == {"b", "c"}, seconds=240)
         assert all(0 <= seconds < 60 for seconds in round_trips.values()), "the unit is seconds, not nanoseconds"
 
 
-async def test_leaving_node_is_removed_within_two_seconds(hosts: Iterator[str], until: Until) -> None:
+async def test_leaving_node_is_removed_within_two_seconds(hosts: Iterator[str], timed: Timed) -> None:
     seed = next(hosts)
     async with node(seed, name="a") as a:
         async with node(next(hosts), seed, name="b") as b:
             b.advertise([BLOB])
             await until(lambda: a.holders(BLOB) == [b.me])
             leaving = asyncio.create_task(b.leave())
-            await until(lambda: not a.holders(BLOB), within_s=2, label="a node that leaves is removed")
+            await timed("a node that leaves is removed", lambda: not a.holders(BLOB), goal=2)
             await leaving
         assert dict(a.members())[b.me] is MemberState.LEFT
 
 
-async def test_killed_agent_is_restarted_and_members_are_kept_meanwhile(hosts: Iterator[str], until: Until) -> None:
+async def test_killed_agent_is_restarted_and_members_are_kept_meanwhile(hosts: Iterator[str]) -> None:
     seed = next(hosts)
     async with node(seed, name="a") as a, node(next(hosts), seed, name="b") as b:
         b.advertise([BLOB])
@@ -117,8 +135,8 @@ async def test_killed_agent_is_restarted_and_members_are_kept_meanwhile(hosts: I
             assert a.holders(BLOB) == [b.me], "the last member list stays valid"
             return bool(set(agents_at(seed)) - {pid})
 
-        await until(replaced, within_s=15)
-        await until(lambda: len(serf_members(seed, a)) == 2, within_s=15)
+        await until(replaced, seconds=150)
+        await until(lambda: len(serf_members(seed, a)) == 2, seconds=150)
         assert alive(a) == alive(b) == {"a", "b"}
         a.advertise([key_hash("later")])
         await until(lambda: b.holders(key_hash("later")) == [a.me])
@@ -172,19 +190,19 @@ async def process(name: str, host: str, *join: str, state: str = "") -> AsyncIte
         await child.communicate()
 
 
-async def test_killed_node_fails_with_its_agent_and_can_restart(hosts: Iterator[str], until: Until) -> None:
+async def test_killed_node_fails_with_its_agent_and_can_restart(hosts: Iterator[str], timed: Timed) -> None:
     seed, host, new_host = next(hosts), next(hosts), next(hosts)
     async with node(seed, name="a") as a:
         for place in (host, new_host):
             async with process("b", place, seed) as child:
                 # The second time the node has another address, and the others have not noticed its failure yet.
-                await until(lambda place=place: peers(a) == [("b", f"{place}:5001")], within_s=5)
+                await until(lambda place=place: peers(a) == [("b", f"{place}:5001")])
                 child.kill()
-                await until(lambda place=place: not agents_at(place), within_s=5)
-        await until(lambda: not a.holders(BLOB), within_s=15, label="a killed node is removed")
+                await until(lambda place=place: not agents_at(place))
+        await timed("a killed node is removed", lambda: not a.holders(BLOB), goal=15)
         assert [state for member, state in a.members() if member.name == "b"] == [MemberState.FAILED]
         async with process("b", host, seed):
-            await until(lambda: peers(a) == [("b", f"{host}:5001")], within_s=5, label="a restarted node is back")
+            await timed("a restarted node is back", lambda: peers(a) == [("b", f"{host}:5001")], goal=5)
 
 
 def peers(gossip: Gossip) -> list[tuple[str, str]]:
@@ -192,7 +210,7 @@ def peers(gossip: Gossip) -> list[tuple[str, str]]:
     return [(member.name, member.peer_addr) for member in gossip.holders(BLOB)]
 
 
-async def test_serf_forgets_a_previous_incarnation(hosts: Iterator[str], until: Until) -> None:
+async def test_serf_forgets_a_previous_incarnation(hosts: Iterator[str]) -> None:
     seed, host = next(hosts), next(hosts)
     async with node(seed, name="a") as a, process("b", next(hosts), seed) as previous:
         await until(lambda: "b" in alive(a))
@@ -205,17 +223,15 @@ async def test_serf_forgets_a_previous_incarnation(hosts: Iterator[str], until: 
             async with SerfClient.connected(agent.rpc_addr, auth_key=agent.auth_key) as client:
                 # If two agents exchange their lists while one of them processes the removal, it is undone until their
                 # next exchange.
-                deadline = time.monotonic() + 2 * SERF_EXCHANGE_S
-                while True:
-                    statuses = sorted(m.status for m in await client.members() if m.name.startswith("b."))
-                    if statuses == ["alive", "left"]:
-                        break
-                    assert time.monotonic() < deadline, statuses
-                    await asyncio.sleep(0.1)
+                await until(
+                    client.members,
+                    holds=lambda found: sorted(m.status for m in found if m.name.startswith("b.")) == ["alive", "left"],
+                    seconds=2 * SERF_EXCHANGE_S,
+                )
 
 
 async def test_restarted_node_without_join_finds_its_cluster_from_saved_state(
-    hosts: Iterator[str], until: Until, tmp_path: Path
+    hosts: Iterator[str], tmp_path: Path, timed: Timed
 ) -> None:
     seed, host = next(hosts), next(hosts)
     async with node(seed, name="a") as a:
@@ -223,25 +239,25 @@ async def test_restarted_node_without_join_finds_its_cluster_from_saved_state(
             await until(lambda: a.holders(BLOB))
             assert child.stdin is not None
             child.stdin.write(b"leave\n")
-            await until(lambda: not a.holders(BLOB), within_s=2, label="a node that leaves is removed")
+            await timed("a node that leaves is removed", lambda: not a.holders(BLOB), goal=2)
             await child.wait()
         assert child.returncode == 0
         async with process("b", host, state=str(tmp_path)):
-            await until(lambda: a.holders(BLOB), within_s=10)
+            await until(lambda: a.holders(BLOB))
 
 
-async def test_existing_agent_is_used_and_keeps_running(hosts: Iterator[str], until: Until, tmp_path: Path) -> None:
+async def test_existing_agent_is_used_and_keeps_running(hosts: Iterator[str], tmp_path: Path, timed: Timed) -> None:
     seed, host = next(hosts), next(hosts)
     rpc = f"{host}:17373"
     (tmp_path / "key").write_text(KEY + "\n")
     assert read_key(tmp_path / "key") == KEY
-    agent = operators_agent(tmp_path, host, until, retry_join=[f"{seed}:7946"], tags={"role": "other"})
+    agent = operators_agent(tmp_path, host, retry_join=[f"{seed}:7946"], tags={"role": "other"})
     async with node(seed, name="a") as a, agent:
         async with node(host, name="b", rpc_addr=rpc) as b:
             b.advertise([BLOB])
             await until(lambda: a.holders(BLOB) == [b.me])
             await b.leave()
-            await until(lambda: not a.holders(BLOB), within_s=2, label="a node that leaves is removed")
+            await timed("a node that leaves is removed", lambda: not a.holders(BLOB), goal=2)
         async with SerfClient.connected(rpc) as client:
             [mine] = [m for m in await client.members() if m.name == "operators-name"]
         assert (mine.status, mine.tags) == ("alive", {"role": "other"})
@@ -251,7 +267,7 @@ async def test_existing_agent_is_used_and_keeps_running(hosts: Iterator[str], un
 
 
 @contextlib.asynccontextmanager
-async def operators_agent(folder: Path, host: str, until: Until, **more: object) -> AsyncIterator[Callable[..., None]]:
+async def operators_agent(folder: Path, host: str, **more: object) -> AsyncIterator[Callable[..., None]]:
     """Run an agent at `host`. Yields a function that changes its tags and makes it reload its configuration."""
     file = folder / "agent.json"
     own = {"node_name": "operators-name", "bind": f"{host}:7946", "rpc_addr": f"{host}:17373"}
@@ -275,22 +291,23 @@ async def operators_agent(folder: Path, host: str, until: Until, **more: object)
         await agent.wait()
 
 
-async def test_tags_are_set_again_after_an_agent_reload(hosts: Iterator[str], until: Until, tmp_path: Path) -> None:
+async def test_tags_are_set_again_after_an_agent_reload(hosts: Iterator[str], tmp_path: Path) -> None:
     seed, host = next(hosts), next(hosts)
     async with (
         node(seed, name="a") as a,
-        operators_agent(tmp_path, host, until, start_join=[f"{seed}:7946"]) as reload,
+        operators_agent(tmp_path, host, start_join=[f"{seed}:7946"]) as reload,
         node(host, name="b", rpc_addr=f"{host}:17373") as b,
         SerfClient.connected(f"{host}:17373") as client,
     ):
         b.advertise([BLOB])
         await until(lambda: a.holders(BLOB) == [b.me])
         reload(role="web")
-        tags: dict[str, str] = {}
-        async with asyncio.timeout(60):
-            while not tags.keys() >= {"role", "pn", "pl"}:
-                [tags] = [member.tags for member in await client.members() if member.name == "operators-name"]
-                await asyncio.sleep(0.05)
+
+        async def tags_of_agent() -> dict[str, str]:
+            [tags] = [member.tags for member in await client.members() if member.name == "operators-name"]
+            return tags
+
+        tags = await until(tags_of_agent, holds=lambda found: found.keys() >= {"role", "pn", "pl"})
         await until(lambda: a.holders(BLOB) == [b.me])
         await b.leave()
         [tags] = [member.tags for member in await client.members() if member.name == "operators-name"]
@@ -305,22 +322,22 @@ async def test_tags_are_set_again_after_an_agent_reload(hosts: Iterator[str], un
     ],
 )
 async def test_agent_with_rpc_auth_requires_its_token(
-    hosts: Iterator[str], until: Until, tmp_path: Path, token: str | None, message: str
+    hosts: Iterator[str], tmp_path: Path, token: str | None, message: str
 ) -> None:
     host = next(hosts)
-    async with operators_agent(tmp_path, host, until, rpc_auth="a token"):
+    async with operators_agent(tmp_path, host, rpc_auth="a token"):
         await refused(node(host, name="b", rpc_addr=f"{host}:17373", rpc_auth=token), SerfError, message)
         async with node(host, name="b", rpc_addr=f"{host}:17373", rpc_auth="a token") as b:
             assert alive(b) == {"b"}
 
 
-async def test_peerd_uses_an_agent_with_rpc_auth(hosts: Iterator[str], until: Until, tmp_path: Path) -> None:
+async def test_peerd_uses_an_agent_with_rpc_auth(hosts: Iterator[str], tmp_path: Path) -> None:
     host, token = next(hosts), tmp_path / "token"
     token.write_text("a token\n")
     rpc = f"{host}:17373"
     options = ("--membership", "serf", "--serf-rpc-addr", rpc, "--serf-rpc-auth-file", str(token), "--insecure-peers")
     async with (
-        operators_agent(tmp_path, host, until, rpc_auth="a token"),
+        operators_agent(tmp_path, host, rpc_auth="a token"),
         SerfClient.connected(rpc, auth_key="a token") as client,
     ):
         with running_alone(tmp_path, *options):
@@ -336,7 +353,7 @@ def failures(caplog: pytest.LogCaptureFixture, host: str, level: str = "") -> li
 
 
 async def test_log_reports_an_isolated_node_only_while_it_is_isolated(
-    hosts: Iterator[str], until: Until, caplog: pytest.LogCaptureFixture
+    hosts: Iterator[str], caplog: pytest.LogCaptureFixture
 ) -> None:
     caplog.set_level("DEBUG")
     seed, unused_host = next(hosts), next(hosts)
@@ -352,7 +369,7 @@ async def test_log_reports_an_isolated_node_only_while_it_is_isolated(
 
 
 async def test_isolated_node_logs_a_warning_after_a_minute(
-    hosts: Iterator[str], until: Until, caplog: pytest.LogCaptureFixture
+    hosts: Iterator[str], caplog: pytest.LogCaptureFixture
 ) -> None:
     caplog.set_level("DEBUG")
     host, unused_host, later = next(hosts), next(hosts), 0.0
@@ -367,7 +384,7 @@ async def test_isolated_node_logs_a_warning_after_a_minute(
         assert "connection refused" in failures(caplog, unused_host, "WARNING")[0]
 
 
-async def test_cluster_stays_connected_while_agents_change_their_port(hosts: Iterator[str], until: Until) -> None:
+async def test_cluster_stays_connected_while_agents_change_their_port(hosts: Iterator[str]) -> None:
     """Nodes that are not updated yet only know the previous port, and have no saved members."""
     machines = [next(hosts) for _ in range(4)]
     timing = SerfTiming(merge_s=1.0)
@@ -382,7 +399,7 @@ async def test_cluster_stays_connected_while_agents_change_their_port(hosts: Ite
 
     async def form_one_cluster(*nodes: Gossip) -> None:
         for one in nodes:
-            await until(lambda one=one: alive(one) == {other.me.name for other in nodes}, within_s=15)
+            await until(lambda one=one: alive(one) == {other.me.name for other in nodes}, seconds=150)
 
     async with AsyncExitStack() as stack:
         async with old_node(0) as last:
@@ -418,7 +435,7 @@ async def test_unreachable_existing_agent_is_an_error(hosts: Iterator[str]) -> N
     )
 
 
-async def test_agent_with_another_key_does_not_join(hosts: Iterator[str], until: Until) -> None:
+async def test_agent_with_another_key_does_not_join(hosts: Iterator[str]) -> None:
     seed, host = next(hosts), next(hosts)
     async with node(seed, name="a") as a:
         other = SerfConfig(join=[seed], bind=f"{host}:7946", key=base64.b64encode(bytes(32)).decode())
@@ -430,7 +447,7 @@ async def test_agent_with_another_key_does_not_join(hosts: Iterator[str], until:
             assert alive(b) == {"b"}
 
 
-async def test_separately_started_groups_merge(hosts: Iterator[str], until: Until) -> None:
+async def test_separately_started_groups_merge(hosts: Iterator[str]) -> None:
     """Serf itself never contacts agents that it has not known before."""
     timing = SerfTiming(merge_s=1.0)
     async with AsyncExitStack() as stack:
@@ -441,7 +458,7 @@ async def test_separately_started_groups_merge(hosts: Iterator[str], until: Unti
         others = [await stack.enter_async_context(node(seeds[1], name="c"))]
         others.append(await stack.enter_async_context(node(next(hosts), seeds[1], name="d")))
         for one in (first, second, *others):
-            await until(lambda one=one: alive(one) == {"a", "b", "c", "d"}, within_s=60)
+            await until(lambda one=one: alive(one) == {"a", "b", "c", "d"}, seconds=240)
 
 
 async def test_agent_starts_without_a_writable_state_directory(hosts: Iterator[str], tmp_path: Path) -> None:

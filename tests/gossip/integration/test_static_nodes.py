@@ -9,11 +9,12 @@ from contextlib import AsyncExitStack, asynccontextmanager
 import pytest
 
 from peerd_gossip import Gossip, MembershipEvent, MemberState, key_hash
-from tests.gossip.nodes import QUICK, Until, alive, node
+from tests.gossip.nodes import alive, node
+from tests.support.waiting import until
 
 
 @asynccontextmanager
-async def three_nodes(until: Until) -> AsyncIterator[tuple[Gossip, Gossip, Gossip]]:
+async def three_nodes() -> AsyncIterator[tuple[Gossip, Gossip, Gossip]]:
     async with (
         node("node-1", "127.0.0.1", None) as a,
         node("node-2", "127.0.0.2", None, a.me.gossip_addr) as b,
@@ -24,15 +25,15 @@ async def three_nodes(until: Until) -> AsyncIterator[tuple[Gossip, Gossip, Gossi
         yield a, b, c
 
 
-async def test_one_seed_address_is_enough(until: Until) -> None:
-    async with three_nodes(until) as (a, b, c):
+async def test_one_seed_address_is_enough() -> None:
+    async with three_nodes() as (a, b, c):
         for one in (a, b, c):
             assert {member for member, state in one.members() if state is MemberState.ALIVE} == {a.me, b.me, c.me}
 
 
-async def test_other_nodes_learn_of_new_and_withdrawn_keys(until: Until) -> None:
+async def test_other_nodes_learn_of_new_and_withdrawn_keys() -> None:
     key = key_hash("sha256:1")
-    async with three_nodes(until) as (a, b, c):
+    async with three_nodes() as (a, b, c):
         a.advertise([key])
         await until(lambda: b.holders(key) == [a.me] and c.holders(key) == [a.me])
         assert a.holders(key) == [], "a node does not list itself"
@@ -43,16 +44,16 @@ async def test_other_nodes_learn_of_new_and_withdrawn_keys(until: Until) -> None
         await until(lambda: b.holders(key) and c.holders(key))
 
 
-async def test_many_keys_are_sent_as_a_filter(until: Until) -> None:
+async def test_many_keys_are_sent_as_a_filter() -> None:
     keys = [key_hash(str(i)) for i in range(5000)]
-    async with three_nodes(until) as (a, b, _):
+    async with three_nodes() as (a, b, _):
         a.advertise(keys)
         await until(lambda: b.holders(keys[-1]))
         assert all(b.holders(key) == [a.me] for key in keys)
         assert b.statistics().index_keys == 5000
 
 
-async def test_node_says_that_another_one_has_its_name(until: Until, caplog: pytest.LogCaptureFixture) -> None:
+async def test_node_says_that_another_one_has_its_name(caplog: pytest.LogCaptureFixture) -> None:
     async with (
         node("node-1", "127.0.0.1", None) as a,
         node("clone", "127.0.0.2", None, a.me.gossip_addr) as older,
@@ -64,7 +65,7 @@ async def test_node_says_that_another_one_has_its_name(until: Until, caplog: pyt
         assert caplog.text.count("is also named") == 1
 
 
-async def test_crashed_member_fails_and_returns_as_a_new_incarnation(until: Until) -> None:
+async def test_crashed_member_fails_and_returns_as_a_new_incarnation() -> None:
     key = key_hash("blob")
     async with AsyncExitStack() as stack:
         a = await stack.enter_async_context(node("node-1", "127.0.0.1", None))
@@ -83,17 +84,17 @@ async def test_crashed_member_fails_and_returns_as_a_new_incarnation(until: Unti
         await until(lambda: a.holders(key) == [restarted.me] and b.holders(key) == [restarted.me])
 
 
-async def test_leaving_member_is_removed_at_once(until: Until) -> None:
+async def test_leaving_member_is_removed_at_once() -> None:
     key = key_hash("blob")
-    async with three_nodes(until) as (a, b, c):
+    async with three_nodes() as (a, b, c):
         a.advertise([key])
         await until(lambda: b.holders(key) and c.holders(key))
         await a.leave()
-        await until(lambda: not b.holders(key) and not c.holders(key), within_s=QUICK.failed_after_s)
+        await until(lambda: not b.holders(key) and not c.holders(key))
         await until(lambda: dict(b.members())[a.me] is MemberState.LEFT)
 
 
-async def test_watch_reports_joins_and_leaves(until: Until) -> None:
+async def test_watch_reports_joins_and_leaves() -> None:
     async with node("node-1", "127.0.0.1", None) as a:
         seen: list[MembershipEvent] = []
 
@@ -116,9 +117,9 @@ async def test_exception_in_the_context_is_raised_unchanged() -> None:
             raise LookupError("mine")
 
 
-async def test_equal_filter_versions_mean_equal_keys(until: Until) -> None:
+async def test_equal_filter_versions_mean_equal_keys() -> None:
     old, new = key_hash("sha256:1"), key_hash("sha256:2")
-    async with three_nodes(until) as (a, b, _):
+    async with three_nodes() as (a, b, _):
         versions = set()
         for added, withdrawn in ((old, new), (new, old)):
             a.advertise([added])

@@ -15,8 +15,9 @@ from peerd_gossip import Member, PeerUnavailable, TlsFiles
 from peerd_gossip.replication.messages import Digest
 from peerd_gossip.transport.grpc_transport import GrpcTransport
 from peerd_gossip.transport.tls import REFUSED_S, REPEAT_S, WARNINGS_MAX, TlsErrors
-from tests.gossip.nodes import Authority, Until, running_transport
+from tests.gossip.nodes import Authority, running_transport
 from tests.support.clock import Clock
+from tests.support.waiting import until
 
 
 @asynccontextmanager
@@ -51,7 +52,7 @@ async def pair(authority: Authority, files_of_b: TlsFiles) -> AsyncIterator[tupl
 
 
 async def test_certificate_of_another_ca_is_logged_once(
-    authority: Authority, other_authority: Authority, until: Until, caplog: pytest.LogCaptureFixture
+    authority: Authority, other_authority: Authority, caplog: pytest.LogCaptureFixture
 ) -> None:
     async with pair(authority, other_authority.issue("b", "127.0.0.2")) as ((a, _, clock), (_, b, _)):
         a.send(b, Digest(()))

@@ -17,10 +17,11 @@ from peerd_gossip import (
 )
 from peerd_gossip.replication.messages import Digest
 from peerd_gossip.transport.grpc_transport import GrpcTransport
-from tests.gossip.nodes import INCARNATIONS, Authority, RecordingHandler, Until, alive, node, refused
+from tests.gossip.nodes import INCARNATIONS, Authority, RecordingHandler, alive, node, refused
+from tests.support.waiting import until
 
 
-async def test_members_of_one_ca_exchange_filters(authority: Authority, until: Until) -> None:
+async def test_members_of_one_ca_exchange_filters(authority: Authority) -> None:
     async with AsyncExitStack() as stack:
         a = await stack.enter_async_context(authority.node("a", "127.0.0.1"))
         b = await stack.enter_async_context(authority.node("b", "127.0.0.2", a.me.gossip_addr))
@@ -30,7 +31,7 @@ async def test_members_of_one_ca_exchange_filters(authority: Authority, until: U
 
 
 async def test_node_with_another_ca_or_without_tls_is_excluded(
-    authority: Authority, until: Until, other_authority: Authority
+    authority: Authority, other_authority: Authority
 ) -> None:
     async with AsyncExitStack() as stack:
         a = await stack.enter_async_context(authority.node("a", "127.0.0.1"))
@@ -42,7 +43,7 @@ async def test_node_with_another_ca_or_without_tls_is_excluded(
         assert alive(plain) == {"plain"}
 
 
-async def test_name_that_is_not_in_the_certificate_is_refused(authority: Authority, until: Until) -> None:
+async def test_name_that_is_not_in_the_certificate_is_refused(authority: Authority) -> None:
     async with AsyncExitStack() as stack:
         a = await stack.enter_async_context(authority.node("a", "127.0.0.1"))
         mallory = authority.issue("mallory", "127.0.0.2")
@@ -66,7 +67,7 @@ async def test_gossip_address_in_use_is_an_error() -> None:
         )
 
 
-async def test_node_recovers_after_its_key_was_briefly_empty(authority: Authority, until: Until) -> None:
+async def test_node_recovers_after_its_key_was_briefly_empty(authority: Authority) -> None:
     """`cp new.key node.key` empties the file first."""
     files = authority.issue("a", "127.0.0.1")
     async with node("a", "127.0.0.1", files) as a:
@@ -76,7 +77,7 @@ async def test_node_recovers_after_its_key_was_briefly_empty(authority: Authorit
             await asyncio.sleep(1)
             files.key.write_bytes(key)
             b.advertise([key_hash("blob")])
-            await until(lambda: a.holders(key_hash("blob")) == [b.me], within_s=30)
+            await until(lambda: a.holders(key_hash("blob")) == [b.me], seconds=240)
 
 
 async def test_messages_are_dropped_while_the_key_is_missing(authority: Authority) -> None:

@@ -21,7 +21,8 @@ from peerd_gossip.replication.messages import (
     encode_frame,
 )
 from peerd_gossip.transport.grpc_transport import QUEUE_BYTES_MAX, SERVICE
-from tests.gossip.nodes import Until, running_transport
+from tests.gossip.nodes import running_transport
+from tests.support.waiting import until
 
 LARGE = Answer(
     tuple(Delta(Stamp(MemberId(1), 1, version), tuple(range(1 << 63, (1 << 63) + 100))) for version in range(500))
@@ -55,7 +56,7 @@ async def pair(incarnation: int = 1) -> AsyncIterator[tuple]:
         yield a, b
 
 
-async def test_peer_that_does_not_read_delays_no_other(until: Until) -> None:
+async def test_peer_that_does_not_read_delays_no_other() -> None:
     async with (
         peer_that_does_not_read("127.0.0.2") as blocked,
         running_transport("127.0.0.3", "other") as (_, handler, other),
@@ -72,7 +73,7 @@ async def test_peer_that_does_not_read_delays_no_other(until: Until) -> None:
         await until(lambda: handler.messages == [(SMALL, me.id)])
 
 
-async def test_both_sides_use_one_stream(until: Until) -> None:
+async def test_both_sides_use_one_stream() -> None:
     async with pair() as ((a, handler_a, member_a), (b, handler_b, member_b)):
         a.send(member_b, SMALL)
         await until(lambda: handler_b.messages == [(SMALL, member_a.id)])
@@ -81,7 +82,7 @@ async def test_both_sides_use_one_stream(until: Until) -> None:
         assert not b._clients, "no second stream was opened"
 
 
-async def test_messages_for_an_old_incarnation_do_not_reach_the_new_one(until: Until) -> None:
+async def test_messages_for_an_old_incarnation_do_not_reach_the_new_one() -> None:
     async with pair(incarnation=2) as ((a, _, _), (_, handler, now)):
         previous = Member("b", 1, now.peer_addr, now.gossip_addr)
         a.send(previous, SMALL)
@@ -92,7 +93,7 @@ async def test_messages_for_an_old_incarnation_do_not_reach_the_new_one(until: U
         await until(lambda: len(handler.messages) == 1)
 
 
-async def test_unreachable_address_raises_an_error_and_drops_messages(until: Until) -> None:
+async def test_unreachable_address_raises_an_error_and_drops_messages() -> None:
     async with running_transport("127.0.0.1", "a") as (a, _, _):
         async with running_transport("127.0.0.2", "b") as (_, _, gone):
             pass
@@ -103,7 +104,7 @@ async def test_unreachable_address_raises_an_error_and_drops_messages(until: Unt
         assert not a.send(gone, SMALL)
 
 
-async def test_finish_waits_until_queued_messages_have_arrived(until: Until) -> None:
+async def test_finish_waits_until_queued_messages_have_arrived() -> None:
     async with (
         running_transport("127.0.0.2", "b") as (_, handler, b),
         running_transport("127.0.0.1", "a") as (a, _, me),
@@ -114,7 +115,7 @@ async def test_finish_waits_until_queued_messages_have_arrived(until: Until) -> 
         assert handler.messages == [(SMALL, me.id)]
 
 
-async def test_disconnect_closes_the_stream(until: Until) -> None:
+async def test_disconnect_closes_the_stream() -> None:
     async with pair() as ((a, _, _), (b, handler, member)):
         a.send(member, SMALL)
         await until(lambda: handler.messages)
@@ -122,7 +123,7 @@ async def test_disconnect_closes_the_stream(until: Until) -> None:
         await until(lambda: not a._clients and not b._serving)
 
 
-async def test_channel_closed_during_stream_start_does_not_affect_other_peers(until: Until) -> None:
+async def test_channel_closed_during_stream_start_does_not_affect_other_peers() -> None:
     """This happens if a greeting to the same node fails at that moment."""
     async with (
         running_transport("127.0.0.1", "a") as (a, _, member_a),
@@ -135,7 +136,7 @@ async def test_channel_closed_during_stream_start_does_not_affect_other_peers(un
         await until(lambda: handler.messages == [(SMALL, member_a.id)])
 
 
-async def test_member_that_fails_while_its_stream_opens_can_return(until: Until) -> None:
+async def test_member_that_fails_while_its_stream_opens_can_return() -> None:
     async with pair() as ((a, _, _), (_, handler, b)):
         assert a.send(b, SMALL)
         a.disconnect(b.id)  # The task of the stream has not run yet.

@@ -32,6 +32,7 @@ from peerd_gossip.membership.serf_rpc import (
 )
 from tests.gossip.mutations import mutated
 from tests.gossip.nodes import refused
+from tests.support.waiting import until
 
 ME = Member("node-1", 1_700_000_000_000, "10.0.0.1:5001", "10.0.0.1:5002", "zone-1", "1.0")
 
@@ -333,9 +334,7 @@ class FakeCluster:
 OTHER = Member("node-2", 5, "10.0.0.2:5001", "10.0.0.2:5002")
 
 
-async def test_member_without_tags_is_ignored_or_has_left(
-    until: Callable[..., object],
-) -> None:
+async def test_member_without_tags_is_ignored_or_has_left() -> None:
     cluster = FakeCluster()
     cluster.add(OTHER)
     cluster.members.append({**MEMBER, "Name": "somebody", "Tags": {"role": "web"}})
@@ -355,7 +354,7 @@ async def test_member_without_tags_is_ignored_or_has_left(
         await until(lambda: reported[OTHER] is MemberState.FAILED)
 
 
-async def test_previous_incarnations_are_removed_from_serf(until: Callable[..., object]) -> None:
+async def test_previous_incarnations_are_removed_from_serf() -> None:
     """But not those that are alive: another node may have the same name, and would return each time."""
     cluster = FakeCluster()
     previous = Member("node-1", 7, "10.0.0.1:5001", "10.0.0.1:5002")
@@ -373,7 +372,7 @@ async def test_previous_incarnations_are_removed_from_serf(until: Callable[..., 
         assert set(reported) == {ME}
 
 
-async def test_addresses_are_forgotten_with_their_members(until: Callable[..., object]) -> None:
+async def test_addresses_are_forgotten_with_their_members() -> None:
     """Each start of a node is a new member for Serf, which removes old ones after a day."""
     cluster = FakeCluster()
     cluster.add(OTHER)

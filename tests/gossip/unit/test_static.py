@@ -18,6 +18,7 @@ from peerd_gossip.member import Member, MemberState
 from peerd_gossip.membership.static import StaticMembership
 from peerd_gossip.replication.messages import Roster
 from tests.support.virtual_time import in_virtual_time
+from tests.support.waiting import until
 
 ME = Member("me", 1, "10.0.0.1:5001", "10.0.0.1:5002")
 OTHER = Member("other", 1, "10.0.0.2:5001", "10.0.0.2:5002")
@@ -69,9 +70,8 @@ class Peer:
 async def test_invalid_name_in_the_list_is_logged(caplog: pytest.LogCaptureFixture) -> None:
     """For example, a template without its value. Python reports it by another error than an unknown name."""
     peer, membership = Peer(), StaticMembership(["node..example:5002"])
-    async with asyncio.timeout(20), membership.running(ME, peer, peer.report):
-        while "node..example cannot be resolved" not in caplog.text:
-            await asyncio.sleep(0.01)
+    async with membership.running(ME, peer, peer.report):
+        await until(lambda: "node..example cannot be resolved" in caplog.text)
 
 
 @pytest.mark.parametrize("active", [None, NEXT_INCARNATION], ids=["no messages", "messages of another incarnation"])
