@@ -14,7 +14,7 @@ import pytest
 
 from app.cache import folios
 from app.cache.open_file import OpenFile
-from tests.support import needs, tiers
+from tests.support import late_threads, needs, tiers
 from tests.support.blob_store import BlobStore, running_blob_store
 from tests.support.nodes import Node, running_nodes
 from tests.support.origin import Origin
@@ -130,12 +130,23 @@ def fast_link(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("app.fetching.runs.SOON_SECONDS", 1e6)
 
 
+def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addoption(
+        "--late-threads", action="store_true", help="delay the results of threads, to find tests that look too early"
+    )
+
+
 def pytest_configure(config: pytest.Config) -> None:
     for marker in tiers.MARKERS:
         config.addinivalue_line("markers", marker)
     config.addinivalue_line("markers", "internet: downloads a model, an image or packages from outside this machine")
     # A script that starts tests in the background makes them and all their children ignore SIGINT.
     signal.signal(signal.SIGINT, signal.default_int_handler)
+
+
+def pytest_sessionstart(session: pytest.Session) -> None:
+    if session.config.getoption("--late-threads"):
+        late_threads.switch_on()
 
 
 def pytest_report_header() -> str:

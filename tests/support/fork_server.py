@@ -1,4 +1,4 @@
-"""Imports peerd once, and forks for each command: `python fork_server.py LISTENER_FD`.
+"""Imports peerd once, and forks for each command: `python fork_server.py LISTENER_FD [--late-threads]`.
 
 A launcher (`launcher.py`) connects. The server forks a supervisor, which forks the command's process and reports its
 exit code. That process takes on the launcher's streams, environment, folder, limits, capabilities, and mount and
@@ -10,6 +10,7 @@ import contextlib
 import ctypes
 import gc
 import importlib
+import logging
 import os
 import pkgutil
 import random
@@ -65,6 +66,11 @@ def _load() -> None:
     for name in ("app.main", "app.kubernetes.api", "anyio._backends._asyncio", "peerd"):
         importlib.import_module(name)
     gc.freeze()
+
+
+def _delay_threads() -> None:
+    log = logging.getLogger("late_threads")
+    importlib.import_module("late_threads").switch_on(lambda seconds: log.debug("delaying a thread by %.3f s", seconds))
 
 
 def _renew_random_values() -> None:
@@ -183,6 +189,8 @@ def _main() -> None:
                 sys.stderr.flush()
                 os._exit(code)
 
+    if "--late-threads" in sys.argv:
+        _delay_threads()
     del sys.path[0]  # This file's folder, whose modules would hide others.
     _load()
     _serve(socket.socket(fileno=int(sys.argv[1])))

@@ -15,6 +15,7 @@ import tempfile
 from functools import cache
 from pathlib import Path
 
+from tests.support import late_threads
 from tests.support.program import start_child
 
 EXECUTABLE = str(Path(sys.executable).with_name("peerd"))
@@ -36,8 +37,9 @@ def forked_peerd() -> str:
     with socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET) as listener:
         listener.bind(str(folder / "socket"))
         listener.listen()
+        options = ["--late-threads"] if late_threads.is_on() else []
         server = start_child(
-            [sys.executable, _HERE / "fork_server.py", str(listener.fileno())],
+            [sys.executable, _HERE / "fork_server.py", str(listener.fileno()), *options],
             pass_fds=[listener.fileno()],
             stdout=subprocess.DEVNULL,
             start_new_session=True,  # After Ctrl-C, fixtures still stop their nodes in order.
