@@ -450,13 +450,13 @@ async def test_pass_skips_a_chunk_that_another_source_is_writing(tmp_path: Path)
 
 
 @pytest.mark.usefixtures("impatient")
-async def test_reader_does_not_wait_for_a_pass_of_another_source(tmp_path: Path) -> None:
-    """If that pass fails, a source that has the chunk would count as tried."""
+async def test_reader_continues_after_the_pass_of_another_reader_fails(tmp_path: Path) -> None:
+    """It waits for that pass, whose failure must not count against a source that has the chunk."""
     may_end = threading.Event()
 
     def breaks_off(behaviour, data, span, sink) -> None:
         if span.covers(len(data)):
-            may_end.wait(10)
+            hold_until(may_end)
             raise SourceUnavailable("connection reset")
         raise RangesUnsupported("responds with the whole file")
 
@@ -466,8 +466,10 @@ async def test_reader_does_not_wait_for_a_pass_of_another_source(tmp_path: Path)
         broken = asyncio.create_task(core.read(content, entry, ByteRange(0, CHUNK)))
         await until(lambda: len(upstream.fetched) >= 2)
         upstream.behaviours = [Behaviour(ignores_ranges)]
-        assert await core.read(content, entry, ByteRange(CHUNK, len(DATA))) == DATA[CHUNK:]
+        waiting = asyncio.create_task(core.read(content, entry, ByteRange(CHUNK, len(DATA))))
+        await until(lambda: entry.readers == 2)
         may_end.set()
+        assert await waiting == DATA[CHUNK:]
         with pytest.raises(PeerdError):
             await broken
         await core.assert_nothing_is_left_behind()
