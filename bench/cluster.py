@@ -24,8 +24,9 @@ import uvloop
 from app.cli.authority import issue, new_authority
 from bench.gossip_simulation.shared_store import SharedStore, Truth
 from peerd_gossip import Member
+from peerd_gossip.formats import MemberId
 from peerd_gossip.limits import Limits
-from peerd_gossip.member import MemberId, split_address
+from peerd_gossip.member import split_address
 from peerd_gossip.membership.serf import tags_of
 from peerd_gossip.replication.messages import Answer, Digest, Greeting, Message, Roster, Stamp
 from peerd_gossip.replication.replicator import Replica

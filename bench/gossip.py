@@ -23,7 +23,7 @@ from bench.side_by_side import processes
 from peerd_gossip.filters.bloom import Bloom
 from peerd_gossip.filters.index import Index
 from peerd_gossip.filters.rows import FRESH_MAX
-from peerd_gossip.member import MemberId
+from peerd_gossip.formats import MemberId
 from peerd_gossip.replication.messages import Answer, Delta, FilterImage, Stamp, decode_frame, encode_frame
 from peerd_gossip.replication.store import FilterStore, image_of
 

@@ -14,7 +14,7 @@ from peerd_gossip.errors import (
     SerfError,
     SerfUnavailable,
 )
-from peerd_gossip.filters.bloom import key_hash
+from peerd_gossip.formats import key_hash
 from peerd_gossip.limits import Limits
 from peerd_gossip.member import Member, MembershipEvent, MemberState
 from peerd_gossip.membership.interface import Membership

@@ -2,11 +2,8 @@
 
 import enum
 from dataclasses import dataclass
-from hashlib import blake2b
-from typing import NewType
 
-MemberId = NewType("MemberId", int)
-"""64 bits that identify one incarnation of one member, on the wire and in the index."""
+from peerd_gossip.formats import MemberId, member_id
 
 NAME_LENGTH_MAX = 128
 ADDRESS_LENGTH_MAX = 280  # a DNS name of 253, brackets, colon and port
@@ -69,12 +66,6 @@ class Member:
     def id(self) -> MemberId:
         """Identifies this incarnation of this member on the wire."""
         return member_id(self.name, self.life)
-
-
-def member_id(name: str, life: int) -> MemberId:
-    """Return the first 8 bytes, little-endian, of BLAKE2b over the name, a zero byte and the incarnation in decimal."""
-    digest = blake2b(f"{name}\0{life}".encode(), digest_size=8).digest()
-    return MemberId(int.from_bytes(digest, "little"))
 
 
 class MemberState(enum.Enum):

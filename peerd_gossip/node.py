@@ -14,8 +14,9 @@ from dataclasses import dataclass, field
 
 from peerd_gossip._tasks import owned_tasks, sleep_until_set
 from peerd_gossip.filters.index import Index
+from peerd_gossip.formats import MemberId
 from peerd_gossip.limits import Limits
-from peerd_gossip.member import Member, MemberId, MembershipEvent, MemberState, join_address, split_address
+from peerd_gossip.member import Member, MembershipEvent, MemberState, join_address, split_address
 from peerd_gossip.membership.interface import Membership
 from peerd_gossip.replication.messages import Greeting, Message
 from peerd_gossip.replication.messages import Roster as RosterMessage

@@ -7,7 +7,8 @@ whose clock was set back.
 
 from dataclasses import dataclass
 
-from peerd_gossip.member import Member, MemberId, MembershipEvent, MemberState
+from peerd_gossip.formats import MemberId
+from peerd_gossip.member import Member, MembershipEvent, MemberState
 
 LEFT_KEPT_S = 600.0  # how long members are listed after they left or failed
 FAILED_KEPT_S = 3600.0

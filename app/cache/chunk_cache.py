@@ -26,7 +26,7 @@ from app.cache.entry import Entry
 from app.cache.eviction import excess_of_removed
 from app.cache.evictor import Evictor
 from app.cache.hashing import hash_of
-from app.cache.layout import Layout, Meta
+from app.cache.layout import DATA_FILE, Layout, Meta
 from app.cache.ownership import RECENT_SECONDS, CacheRefused, Ownership, owned
 from app.cache.room import NO_RESERVE, Room
 from app.cache.usage import Usage
@@ -129,7 +129,7 @@ class ChunkCache:
                 may_be_kept = self.is_kept(entry)
                 self._recover(entry, folder)
                 if entry.present:
-                    age = time.time() - (entry.folder or folder).joinpath("data").stat().st_mtime
+                    age = time.time() - (entry.folder or folder).joinpath(DATA_FILE).stat().st_mtime
                     entry.last_read = self.clock() - max(0.0, age)  # The system clock may have been set back.
                 entry.is_shared = is_shared
                 entry.protect_sent()

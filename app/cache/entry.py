@@ -29,7 +29,10 @@ from app.cache.hashing import ChunkHash
 from app.cache.layout import (
     ABSENT,
     CHECKSUM_SIZE,
+    CHUNKS_FILE,
+    DATA_FILE,
     GONE,
+    META_FILE,
     PRESENT,
     RECORD_SIZE,
     Meta,
@@ -93,7 +96,7 @@ class Entry:
         self.may_grow = True
         self.begun: dict[int, Begun] = {}
         if folder is not None:
-            self.states, self.checksums = read_records(folder / "chunks", meta.chunks)
+            self.states, self.checksums = read_records(folder / CHUNKS_FILE, meta.chunks)
         else:
             self.states = bytearray(meta.chunks)
             self.checksums = bytearray(meta.chunks * CHECKSUM_SIZE)
@@ -113,15 +116,15 @@ class Entry:
         """Create an empty entry on disk. Raises OSError if the disk refuses it."""
         folder.mkdir(parents=True, exist_ok=True)
         # Files of a former entry that the disk refused to delete. Its readers keep the data.
-        for left_over in ("chunks", "data"):
+        for left_over in (CHUNKS_FILE, DATA_FILE):
             (folder / left_over).unlink(missing_ok=True)
-        write_whole(folder / "meta.json", meta.to_json())
+        write_whole(folder / META_FILE, meta.to_json())
         return cls(meta, folder)
 
     @classmethod
     def load(cls, folder: Path) -> "Entry":
         """Load an entry of an earlier run. Raises ValueError or OSError if it is damaged."""
-        return cls(Meta.from_json(read_whole(folder / "meta.json")), folder)
+        return cls(Meta.from_json(read_whole(folder / META_FILE)), folder)
 
     def move(self, folder: Path) -> None:
         """Rename the entry's folder, if it has one. Raises OSError."""
@@ -193,7 +196,7 @@ class Entry:
         """Whether the data file was deleted while the node runs, and it is not open here."""
         if not self._is_open and (self.present or self.begun) and self.folder is not None:
             try:
-                os.stat(f"{self.folder}/data")  # noqa: PTH116 -- a Path takes longer than the system call
+                os.stat(f"{self.folder}/{DATA_FILE}")  # noqa: PTH116 -- a Path takes longer than the system call
             except OSError as error:
                 return isinstance(error, FileNotFoundError | NotADirectoryError)
         return False
@@ -204,7 +207,7 @@ class Entry:
         if held is None:
             if self.folder is not None:
                 # If a file that had chunks is missing, an empty new one must not take its place.
-                held = DataFile.open(f"{self.folder}/data", may_create=not (self.present or self.begun))
+                held = DataFile.open(f"{self.folder}/{DATA_FILE}", may_create=not (self.present or self.begun))
             elif self.scratch_in is not None:
                 held = nameless(self.scratch_in)
             else:
@@ -246,7 +249,7 @@ class Entry:
 
         Sockets refer to them until the clients have read them, even after that process has ended.
         """
-        if self.whole or not os.access(f"{self.folder}/data", os.F_OK):
+        if self.whole or not os.access(f"{self.folder}/{DATA_FILE}", os.F_OK):
             return
         file = self.file()
         size = self.meta.chunk_size
@@ -413,7 +416,7 @@ class Entry:
         return records
 
     def _open_records(self) -> OpenFile:
-        return OpenFile(os.open(f"{self.folder}/chunks", os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, 0o644))
+        return OpenFile(os.open(f"{self.folder}/{CHUNKS_FILE}", os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, 0o644))
 
     def came_from(self, index: int, kind: SourceKind) -> None:
         """Remember the source of chunk `index` for its first reader."""
@@ -426,7 +429,7 @@ class Entry:
     def replace_meta(self, meta: Meta) -> None:
         """Replace `meta.json`; the data stays the same."""
         if self.folder is not None:
-            write_whole(self.folder / "meta.json", meta.to_json())
+            write_whole(self.folder / META_FILE, meta.to_json())
         self.meta = meta
 
     def pinned(self, first: int, stop: int) -> "_Pinned":

@@ -1,5 +1,7 @@
 """The files of the cache, and which of them are trusted after a crash.
 
+The next release reads them, so their names and formats must not change (docs/design.md, Formats).
+
     <cache-dir>/
         lock                        locked by the node that owns the folder (`ownership`)
         readers                     locked by a node that has handed the folder over and still reads from it
@@ -9,11 +11,12 @@
             meta.json               size, digest and so on; replaced atomically; its last line is a CRC-32
             chunks                  one record of 37 bytes per chunk: state, checksum, and a CRC-32 of both
             data                    chunk i at i * chunk_size; sparse, so missing chunks take no disk space
+            order                   a JSON list of the parts that scattered reads needed first; optional (`parts`)
         v2/names/<aa>/<id>.json     the last known resolution of a tag or URL, or the digest of a file
-        v2/consent/<aa>/<id>.json   which clients upstream has allowed to read some content (`app/consent/records.py`)
-        v2/refused/*/<id>           a credential that upstream has refused; empty (`app/consent/records.py`)
+        v2/consent/<aa>/<id>.json   which clients upstream has allowed to read some content (`app/consent/formats.py`)
+        v2/refused/*/<id>           a credential that upstream has refused; empty (`app/consent/formats.py`)
         v2/labels.json              the names that clients have requested
-        v2/kept.json                which content is never evicted (`app/keeping/holdings.py`)
+        v2/kept.json                which content is never evicted (`app/keeping/formats.py`)
         v2/trash/                   what is being deleted; emptied at start
 
 A complete entry is one plain file: `sha256sum data` verifies it, and a range over many chunks is one slice.
@@ -51,11 +54,19 @@ from app.content.json_text import Count, DigestText, parsed, validated
 from app.content.key import ContentKey
 from app.content.validator import Validator
 
+META_FILE = "meta.json"
+CHUNKS_FILE = "chunks"
+DATA_FILE = "data"
+ORDER_FILE = "order"
+
 ABSENT, PRESENT, GONE = 0, 1, 2
 """The state of a chunk. GONE: not cached any more, but its checksum is known."""
 
 CHECKSUM_SIZE = 32
 RECORD_SIZE = 1 + CHECKSUM_SIZE + 4
+
+PART_BYTES = 32 << 10
+"""Part i of a blob begins at byte i * PART_BYTES. Nodes exchange these numbers, and store them (`ReadOrder`)."""
 
 CHUNKS_MAX = 1 << 20
 """Limit for one entry. An upstream may report any length, and each chunk takes 49 bytes of memory."""

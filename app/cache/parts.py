@@ -9,14 +9,11 @@ from collections.abc import Iterable, Iterator
 from dataclasses import replace
 from pathlib import Path
 
-from app.cache.layout import read_whole, write_whole
+from app.cache.layout import ORDER_FILE, PART_BYTES, read_whole, write_whole
 from app.cache.open_file import MemoryFile, Slice
 from app.content.byte_range import ByteRange
 from app.content.json_text import parsed
 from app.content.source import SourceKind, Want
-
-PART_BYTES = 32 << 10
-"""Part i of a blob begins at byte i * PART_BYTES. Nodes exchange these numbers, and store them (`ReadOrder`)."""
 
 PARTS_MAX = 2048
 """Later parts are not remembered. These are 64 MiB; Python reads 11 MiB to start."""
@@ -150,14 +147,14 @@ class ReadOrder:
     def load(cls, folder: Path | None, size: int) -> "ReadOrder":
         """The stored order of a blob of `size` bytes; an empty one if there is none, or it is damaged."""
         try:
-            return cls([] if folder is None else parse_parts(read_whole(folder / "order").encode(), size))
+            return cls([] if folder is None else parse_parts(read_whole(folder / ORDER_FILE).encode(), size))
         except (OSError, ValueError):
             return cls([])
 
     def save(self, folder: Path) -> None:
         """Store the order. Raises OSError."""
         self.is_saved = True
-        write_whole(folder / "order", self.to_json())
+        write_whole(folder / ORDER_FILE, self.to_json())
 
     def to_json(self) -> str:
         """The document for `parse_parts`."""

@@ -25,17 +25,16 @@ import time
 from collections.abc import Callable, Collection, Coroutine, Iterable
 from contextlib import suppress
 from dataclasses import dataclass, field
-from typing import Any, Literal, TypeVar
+from typing import Any, TypeVar
 
 from cachetools import FIFOCache, TTLCache
-from pydantic import AliasChoices, Field
 from starlette.requests import Request
 from starlette.responses import Response
 
 from app.calls import table
+from app.calls.documents import NameQuestion, location_fields
 from app.concurrency.single_flight import mark_retrieved
 from app.consent.access import Access
-from app.content.digest import Digest
 from app.content.location import BlobInRegistry, FileAtUrl, HubRequest, ManifestInRegistry, Requested
 from app.content.names import Name, Resolution
 from app.content.source import Named, NoDelegate
@@ -43,7 +42,6 @@ from app.errors import BadRequest, ContentUnknown, PeerdError, SourceError, Sour
 from app.hub.hub import Hub
 from app.reading.library import Library
 from app.reading.manifests import Manifests, by_digest
-from app.swarm import protocol
 from app.swarm.client import Declined, PeerClient, Unreachable
 from app.swarm.policy import ReplyKind, Roster, chunk_hash
 from app.swarm.routes import Handler, route
@@ -126,7 +124,8 @@ class NameDelegate:
 
     async def _resolution_by(self, member: Member, location: Named) -> Resolution | None:
         """Return how the node resolves a name, or None if there is no answer."""
-        question = {**_write(location), **({"hops": HOPS, "enclose": True} if self.roster().cells else {"hops": 0})}
+        forwarding = {"hops": HOPS, "enclose": True} if self.roster().cells else {"hops": 0}
+        question = {**location_fields(location), **forwarding}
         try:
             return await self._post(member, table.RESOLVE_PATH, self._read_resolution, question)
         except SourceError as error:
@@ -143,7 +142,8 @@ class NameDelegate:
     async def manifest(self, location: ManifestInRegistry) -> tuple[bytes, str] | None:
         """Return a manifest and its media type from another node, or None. The caller must verify it."""
         digest = str(location.reference)
-        document = self.enclosed.pop(digest, None) or await self._ask(digest, table.MANIFEST_PATH, _write(location))
+        question = location_fields(location)
+        document = self.enclosed.pop(digest, None) or await self._ask(digest, table.MANIFEST_PATH, question)
         media_type, newline, data = (document or b"").partition(b"\n")
         return (data, media_type.decode("latin-1")) if newline else None
 
@@ -152,7 +152,7 @@ class NameDelegate:
         if self.client.delays.is_overloaded():
             return None
         digest = location.reference if isinstance(location, ManifestInRegistry) else location.digest
-        document = await self._ask(str(digest), table.PUBLIC_PATH, _write(location), without=self.failing())
+        document = await self._ask(str(digest), table.PUBLIC_PATH, location_fields(location), without=self.failing())
         return int(document) if document and document.isdigit() and len(document) < 20 else None
 
     async def _ask(
@@ -202,37 +202,6 @@ def _agreed(resolutions: Collection[Resolution]) -> Resolution | None:
     return None
 
 
-class _Question(protocol.Document):
-    """A request of another node: a location as `_write` encodes it, and how it may be answered."""
-
-    hops: int
-    waits: bool = False
-    enclose: bool = False
-    file: str = Field(default="", validation_alias=AliasChoices("file", "url"))
-    digest: str | None = None
-    registry: str = ""
-    repository: str = ""
-    reference: str = ""
-    tag: str | None = None
-    hub: str = ""
-    target: str | None = None
-    wants: Literal["commit", "response", "listing"] | None = None
-
-    def location(self) -> Named | Requested:
-        """Raises ValueError if a field is missing, and BadRequest for an invalid digest."""
-        digest = None if self.digest is None else Digest.parse(self.digest)
-        if self.file:
-            return FileAtUrl(self.file, digest)
-        if self.hub and self.target is not None and self.wants:
-            return HubRequest(self.hub, self.target, self.wants)
-        if not (self.registry and self.repository and (digest or self.reference)):
-            raise ValueError("the location is incomplete")
-        if digest is not None:
-            return BlobInRegistry(self.registry, self.repository, digest)
-        reference = Digest.parse(self.reference) if ":" in self.reference else self.reference
-        return ManifestInRegistry(self.registry, self.repository, reference, tag=self.tag)
-
-
 class NameRoutes:
     """The answering side, on the peer listener."""
 
@@ -250,7 +219,7 @@ class NameRoutes:
             route("POST", table.PUBLIC_PATH, _answering(self._public)),
         ]
 
-    async def _resolve(self, question: _Question) -> bytes:
+    async def _resolve(self, question: NameQuestion) -> bytes:
         location = question.location()
         delegate = self._delegate(question)
         match location:
@@ -270,7 +239,7 @@ class NameRoutes:
                 raise BadRequest("a blob has no name to resolve")
         return found.to_json().encode()
 
-    async def _manifest(self, question: _Question) -> bytes:
+    async def _manifest(self, question: NameQuestion) -> bytes:
         location = question.location()
         if not isinstance(location, ManifestInRegistry):
             raise BadRequest("not a manifest")
@@ -282,22 +251,22 @@ class NameRoutes:
         found.entry.touch(0, found.entry.meta.chunks, self._library.cache.clock())
         return found.media_type.encode("latin-1") + b"\n" + found.data
 
-    async def _public(self, question: _Question) -> bytes:
+    async def _public(self, question: NameQuestion) -> bytes:
         location = question.location()
         if isinstance(location, HubRequest):
             raise BadRequest("a request to a hub has no digest")
         size = await self._access.public_size(location, self._delegate(question))
         return b"" if size is None else b"%d" % size
 
-    def _delegate(self, question: _Question) -> NameDelegate | NoDelegate:
+    def _delegate(self, question: NameQuestion) -> NameDelegate | NoDelegate:
         return self._further if question.hops > 0 else NoDelegate()
 
 
-def _answering(answer: Callable[[_Question], Coroutine[Any, Any, bytes]]) -> Handler:
+def _answering(answer: Callable[[NameQuestion], Coroutine[Any, Any, bytes]]) -> Handler:
     in_flight: dict[bytes, asyncio.Task[bytes]] = {}
 
     async def handler(_request: Request, text: bytes) -> Response:
-        question = _Question.model_validate_json(text)
+        question = NameQuestion.model_validate_json(text)
         work = in_flight.get(text)
         if work is None:
             work = in_flight[text] = asyncio.get_running_loop().create_task(answer(question), name="answer a node")
@@ -312,23 +281,3 @@ def _answering(answer: Callable[[_Question], Coroutine[Any, Any, bytes]]) -> Han
             return Response(str(error), 404)
 
     return handler
-
-
-def _write(location: Named | Requested) -> dict[str, str]:
-    """Encode a location.
-
-    Clients' credentials are not sent. A signature inside a URL is, because the other node needs it to ask upstream.
-    """
-    if isinstance(location, FileAtUrl):
-        # Not as `url`: nodes that only know that field may answer with what upstream gave to a credential.
-        return {"file": location.url, **({"digest": str(location.digest)} if location.digest else {})}
-    if isinstance(location, BlobInRegistry):
-        return {"registry": location.registry, "repository": location.repository, "digest": str(location.digest)}
-    if isinstance(location, HubRequest):
-        return {"hub": location.hub, "target": location.target, "wants": location.wants}
-    return {
-        "registry": location.registry,
-        "repository": location.repository,
-        "reference": str(location.reference),
-        **({"tag": location.tag} if location.tag is not None else {}),
-    }

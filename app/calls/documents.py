@@ -1,4 +1,4 @@
-"""The JSON documents that nodes exchange in the calls of `table`.
+"""The JSON documents that nodes exchange in the calls of `table`. They must not change (docs/design.md, Formats).
 
 The annotations are the rules that `from_json` checks. Unknown fields are ignored, because newer nodes may send more.
 """
@@ -12,15 +12,23 @@ from pydantic import AliasChoices, Field, PlainSerializer, PlainValidator, Stric
 
 from app.api.models import Finding, Item
 from app.content.byte_range import chunk_count
+from app.content.digest import Digest
 from app.content.json_text import Count, DigestText, Printable, json_fields, parsed, validated
+from app.content.location import BlobInRegistry, FileAtUrl, HubRequest, ManifestInRegistry, Requested
 from app.content.reference import ALL_FILES, Selection
-from app.observability.copies import CONTENTS_REPORTED_MAX, NAME_LENGTH_MAX, Received, piece_size
+from app.content.source import Named
+from app.observability.copies import CONTENTS_REPORTED_MAX, NAME_LENGTH_MAX, Received
+from app.observability.formats import piece_size
+from app.swarm import protocol
 
 REFERENCES_MAX = 100
 """Maximum number of references in a preheat; openapi/peerd.yaml has the same limit."""
 
 PARTS_MAX = 800
 """Maximum number of digests in a document. An index of 20 platforms with 30 layers each has 641."""
+
+PART_DIGITS = 16
+"""How much of the end of an ID is in `NodeItems.parts`."""
 
 FINDINGS_MAX = 200
 """Maximum number of findings of one node."""
@@ -343,3 +351,54 @@ class BookedTime(Document):
 
     wait: _Seconds
     granted: StrictBool
+
+
+class NameQuestion(protocol.Document):
+    """A request of `delegate`: a location as `location_fields` encodes it, and how it may be answered."""
+
+    hops: int
+    waits: bool = False
+    enclose: bool = False
+    file: str = Field(default="", validation_alias=AliasChoices("file", "url"))
+    digest: str | None = None
+    registry: str = ""
+    repository: str = ""
+    reference: str = ""
+    tag: str | None = None
+    hub: str = ""
+    target: str | None = None
+    wants: Literal["commit", "response", "listing"] | None = None
+
+    def location(self) -> Named | Requested:
+        """Raises ValueError if a field is missing, and BadRequest for an invalid digest."""
+        digest = None if self.digest is None else Digest.parse(self.digest)
+        if self.file:
+            return FileAtUrl(self.file, digest)
+        if self.hub and self.target is not None and self.wants:
+            return HubRequest(self.hub, self.target, self.wants)
+        if not (self.registry and self.repository and (digest or self.reference)):
+            raise ValueError("the location is incomplete")
+        if digest is not None:
+            return BlobInRegistry(self.registry, self.repository, digest)
+        reference = Digest.parse(self.reference) if ":" in self.reference else self.reference
+        return ManifestInRegistry(self.registry, self.repository, reference, tag=self.tag)
+
+
+def location_fields(location: Named | Requested) -> dict[str, str]:
+    """Encode a location.
+
+    Clients' credentials are not sent. A signature inside a URL is, because the other node needs it to ask upstream.
+    """
+    if isinstance(location, FileAtUrl):
+        # Not as `url`: nodes that only know that field may answer with what upstream gave to a credential.
+        return {"file": location.url, **({"digest": str(location.digest)} if location.digest else {})}
+    if isinstance(location, BlobInRegistry):
+        return {"registry": location.registry, "repository": location.repository, "digest": str(location.digest)}
+    if isinstance(location, HubRequest):
+        return {"hub": location.hub, "target": location.target, "wants": location.wants}
+    return {
+        "registry": location.registry,
+        "repository": location.repository,
+        "reference": str(location.reference),
+        **({"tag": location.tag} if location.tag is not None else {}),
+    }

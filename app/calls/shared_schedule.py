@@ -13,16 +13,15 @@ from collections.abc import Callable
 from starlette.routing import Route
 
 from app.calls.documents import BookedTime, WantedTime
-from app.calls.table import SCHEDULE
+from app.calls.table import SCHEDULE, SCHEDULE_KEY
 from app.errors import SourceError
 from app.fetching.limit import BOOKING_SECONDS_MAX, Booking, Scheduler
 from app.swarm.client import Declined, PeerClient
-from app.swarm.policy import ReplyKind, Roster, chunk_hash
+from app.swarm.policy import ReplyKind, Roster
 from peerd_gossip import Member
 
 log = logging.getLogger(__name__)
 
-KEY = chunk_hash("cluster-upstream-limit", 0)
 
 ASKED_MAX = 8
 """How many nodes may fail for one booking. It then goes to this node's own schedule, so that no pull fails."""
@@ -66,7 +65,8 @@ class SharedSchedule:
             self._skipped_until = {
                 member: until for member, until in self._skipped_until.items() if until > now and member in alive
             }
-        scheduler = roster.members.home(KEY, zone=None, without={member.name for member in self._skipped_until})
+        skipped = {member.name for member in self._skipped_until}
+        scheduler = roster.members.home(SCHEDULE_KEY, zone=None, without=skipped)
         return None if scheduler == roster.me else scheduler
 
 

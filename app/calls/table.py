@@ -1,4 +1,7 @@
-"""The calls between nodes. Paths and fields never change, because nodes of different releases form one cluster."""
+"""The calls between nodes.
+
+Nodes of different releases form one cluster, so paths and fields must not change (docs/design.md, Formats).
+"""
 
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
@@ -17,6 +20,7 @@ from app.errors import TooManyJobs
 from app.swarm import protocol
 from app.swarm.client import PeerClient
 from app.swarm.client.peer_client import INSTRUCTION_SECONDS
+from app.swarm.policy import chunk_hash
 from app.swarm.routes import route
 from peerd_gossip import Member
 
@@ -73,6 +77,9 @@ PULLING = Call("POST", "/pulling", documents.PulledImage, Document)
 PULLED = Call("POST", "/pulled", documents.PulledImage, Document)
 REPLACED = Call("POST", "/replaced", documents.ReplacedFile, Document)
 SCHEDULE = Call("POST", "/schedule", documents.WantedTime, documents.BookedTime)
+
+SCHEDULE_KEY = chunk_hash("cluster-upstream-limit", 0)
+"""Its home is the node that all others ask for SCHEDULE."""
 
 # These respond in other formats: see `delegate` and `witnesses`.
 RESOLVE_PATH, MANIFEST_PATH, PUBLIC_PATH, CONSENT_PATH = "/resolve", "/manifest", "/public", "/consent"

@@ -16,8 +16,8 @@ from starlette.routing import Route
 
 from app.cache import advertised
 from app.calls import table
+from app.consent.formats import Report
 from app.consent.records import Records
-from app.consent.rule import Report
 from app.content.digest import Digest
 from app.content.key import ContentKey
 from app.content.names import Name

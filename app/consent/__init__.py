@@ -4,4 +4,5 @@
 describes blobs, manifests and files to it, with `authorities`, and `app.hub` models. `rule` has the decisions without
 I/O. Upstream's answers are in `memory` for a short time, and in `records` on disk; `ledger` combines
 those of several nodes. `outages` decides how long to wait for an answer. `strict` is the gate for `--consent upstream`.
+`formats` has what is stored or sent.
 """

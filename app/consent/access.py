@@ -9,10 +9,11 @@ from typing import TypeVar
 from urllib.parse import urlsplit
 
 from app.consent.authorities import BlobAuthority, FileAuthority, Lookups, ManifestAuthority, ResolvedFile
+from app.consent.formats import ANY_SIGNATURE, Reach, copied_in
 from app.consent.gate import Gate
 from app.consent.outages import SILENT_IMAGE_SECONDS, Fallback, NoAnswer, Outages
 from app.consent.repositories import Repositories, full_name
-from app.consent.rule import ANONYMOUS, Identity, Mode, Reach, copied_in, reach_of
+from app.consent.rule import ANONYMOUS, Identity, Mode, reach_of
 from app.consent.subject import Subject, Version
 from app.content.digest import Digest
 from app.content.key import ContentKey
@@ -31,16 +32,14 @@ from app.errors import (
     UpstreamRejected,
     UpstreamUnavailable,
 )
-from app.observability.labels import Label, Labels
+from app.observability.formats import Label
+from app.observability.labels import Labels
 from app.reading.library import Found, Library
 from app.reading.manifests import FoundManifest, Manifests, by_digest
 from app.upstream import ListPage, UpstreamSource
 
 T = TypeVar("T")
 InRegistry = BlobInRegistry | ManifestInRegistry
-
-_ANY_SIGNATURE = "any"
-"""With `--consent cluster` all signatures count as one. That must not make the file public for a later `auto`."""
 
 
 class Staleness(Enum):
@@ -388,7 +387,7 @@ class Access:
         )
 
     def _file(self, location: FileAtUrl) -> Subject[ResolvedFile]:
-        signature = _ANY_SIGNATURE if self.gate.mode is Mode.CLUSTER else urlsplit(location.url).query
+        signature = ANY_SIGNATURE if self.gate.mode is Mode.CLUSTER else urlsplit(location.url).query
         client = Identity(location.authorization, signature if is_signed(location.url) else None)
         return Subject(
             location=replace(location, authorization=None),

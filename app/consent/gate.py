@@ -14,10 +14,11 @@ from functools import partial
 from typing import Any, TypeVar
 
 from app.concurrency.single_flight import SingleFlight
-from app.consent.ledger import Ledger, grantee_in
+from app.consent.formats import PUBLIC, Reach, Record, Report, grantee_in
+from app.consent.ledger import Ledger
 from app.consent.memory import ConsentMemory, Granted
 from app.consent.outages import SILENT_IMAGE_SECONDS, Fallback, NoAnswer, Outages
-from app.consent.rule import ANONYMOUS, PUBLIC, Identity, Mode, Reach, Record, Report, Verdict, reach_of
+from app.consent.rule import ANONYMOUS, Identity, Mode, Verdict, reach_of
 from app.consent.subject import Authority, Inconclusive, Kept, StaleKind, Subject, Version
 from app.content.key import ContentKey
 from app.content.location import BlobInRegistry, ManifestInRegistry

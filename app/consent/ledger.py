@@ -1,31 +1,27 @@
 """What this node and others have recorded about upstream's consent. It feeds `rule`, and never asks upstream."""
 
-import hashlib
 from collections.abc import Collection, Mapping, Sequence
 from functools import partial, reduce
 from typing import Any, Protocol
 
 from cachetools import LRUCache
 
-from app.consent.records import Records
-from app.consent.rule import (
-    ANONYMOUS,
+from app.consent.formats import (
     GRANTS_MAX,
     PUBLIC,
-    Identity,
     Reach,
     Record,
     Report,
-    Verdict,
     closed_mark,
     copied_in,
+    grantee_in,
     hidden_from,
-    is_refused,
     mark_of,
     node_in,
     opened_in,
-    without_upstream,
 )
+from app.consent.records import Records
+from app.consent.rule import ANONYMOUS, Identity, Verdict, is_refused, without_upstream
 from app.consent.subject import Subject, Version
 from app.content.digest import Digest
 from app.content.key import ContentKey
@@ -290,8 +286,3 @@ class Ledger:
             return []
         secret = await self._fingerprints.of(identity.secret, within.host, is_accepted=is_accepted)
         return [grantee_in(within.scope, secret)]
-
-
-def grantee_in(scope: Name, fingerprint: str | None = None, signature: str | None = None) -> str:
-    """Identifies an identity within a scope. A signature is too long to be guessed, so it needs no fingerprint."""
-    return hashlib.sha256(repr((scope.identity, fingerprint, signature)).encode()).hexdigest()[:32]

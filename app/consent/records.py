@@ -1,6 +1,5 @@
 """Stores upstream's answers about content and scopes, so that they are known after a restart and to other nodes."""
 
-import hashlib
 import logging
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
@@ -10,7 +9,17 @@ from cachetools import LRUCache
 
 from app.cache.chunk_cache import ChunkCache
 from app.cache.table import Table
-from app.consent.rule import BEFORE_RECORDS, PUBLIC, Record, Report, closed_mark, opened_in
+from app.consent.formats import (
+    ACCEPTED_FOLDER,
+    BEFORE_RECORDS,
+    OTHERS_FOLDER,
+    PUBLIC,
+    Record,
+    Report,
+    closed_mark,
+    opened_in,
+    record_id,
+)
 from app.containerd.store.inventory import HeldImage
 from app.content.digest import Digest
 from app.content.key import ContentKey, common_name
@@ -75,7 +84,7 @@ class Records:
 
     def get(self, subject: ContentKey | Name) -> Record:
         """The record of content or of a scope; an empty one if there is none."""
-        record = self._stored(_identity(subject))
+        record = self._stored(record_id(subject))
         if isinstance(subject, Name) and closed_mark(subject) in self.refusals:
             return record | Record(is_private=True, is_refused=True)
         return record
@@ -91,7 +100,7 @@ class Records:
 
     def put(self, subject: ContentKey | Name, record: Record) -> None:
         """Replace a record. This also saves those that the disk has refused before."""
-        own = _identity(subject)
+        own = record_id(subject)
         old = self._stored(own)
         is_new = record != old or list(record.grants) != list(old.grants)
         is_only_in_memory = bool(record.grants) and own not in self._table  # It was trimmed before its content came.
@@ -158,8 +167,8 @@ class Records:
         blobs = (image.blobs for images in repositories.values() for image in images)
         digests = {entry.meta.digest for entry in self._cache}.union(*blobs)
         keys = [*(entry.meta.key for entry in self._cache), *map(ContentKey.of_digest, filter(None, digests))]
-        scopes = {_identity(one) for one in (*repositories, *self._listed())} | self._of_cached_repositories()
-        return {_identity(one) for one in keys} | scopes
+        scopes = {record_id(one) for one in (*repositories, *self._listed())} | self._of_cached_repositories()
+        return {record_id(one) for one in keys} | scopes
 
     def _of_cached_repositories(self) -> set[str]:
         """Only these records show that a refused credential was accepted before, so that its refusal must last."""
@@ -170,15 +179,15 @@ class Records:
 class Refusals:
     """The credentials that upstream has refused at this node, until it accepts them again. Other nodes do not get them.
 
-    Each refusal is an empty file in `folder`, named by its mark (see `rule`). Even a full disk usually takes that, and
-    a power loss cannot leave it half-written.
+    Each refusal is an empty file in `folder`, named by its mark (see `formats`). Even a full disk usually takes that,
+    and a power loss cannot leave it half-written.
     """
 
     def __init__(self, folder: Path, limit: int = REFUSALS_MAX) -> None:
         self.changes = 0
         self._limit = limit
-        self._others = folder / "others"
-        self._accepted = folder / "accepted"
+        self._others = folder / OTHERS_FOLDER
+        self._accepted = folder / ACCEPTED_FOLDER
         self._oldest_first: dict[Path, dict[str, None]] = {self._others: {}, self._accepted: {}}
         for place, marks in self._oldest_first.items():
             with suppress(OSError):
@@ -212,9 +221,3 @@ class Refusals:
         self.changes += 1
         with suppress(OSError):
             (place / mark).unlink()
-
-
-def _identity(subject: ContentKey | Name) -> str:
-    if isinstance(subject, Name):
-        return subject.identity
-    return hashlib.sha256(common_name(subject.text).encode()).hexdigest()

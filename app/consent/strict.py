@@ -2,9 +2,10 @@
 
 from typing import Any, TypeVar
 
+from app.consent.formats import Reach, Report
 from app.consent.gate import Gate
 from app.consent.memory import Granted
-from app.consent.rule import ANONYMOUS, Identity, Reach, Report, Verdict
+from app.consent.rule import ANONYMOUS, Identity, Verdict
 from app.consent.subject import Subject, Version
 from app.content.key import ContentKey
 from app.content.source import Delegate

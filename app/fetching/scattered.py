@@ -18,8 +18,9 @@ from dataclasses import dataclass, field
 
 from app.cache.entry import Entry
 from app.cache.hashing import checksum_of
+from app.cache.layout import PART_BYTES
 from app.cache.open_file import Slice
-from app.cache.parts import PART_BYTES, Parts
+from app.cache.parts import Parts
 from app.concurrency.tasks import Tasks
 from app.content.byte_range import ByteRange, chunk_range
 from app.content.source import Content, Guide, NodeOffer, Offer, SourceKind, Want

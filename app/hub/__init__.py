@@ -2,5 +2,5 @@
 
 `target` parses the requests of clients, and `source` sends requests to the hub. `memory` shares the results between
 nodes: single responses (`response`) and the files of a commit (`listing`). `repository` answers requests from these,
-and `hub` decides what a client may read.
+and `hub` decides what a client may read. `formats` has the names and types under which all this is stored.
 """

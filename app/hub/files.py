@@ -23,7 +23,8 @@ from app.hub.memory import FILES_REMEMBERED
 from app.hub.response import HubResponse
 from app.hub.source import HubSource
 from app.hub.target import Target
-from app.observability.labels import Label, Labels
+from app.observability.formats import Label
+from app.observability.labels import Labels
 from app.reading.library import Found, Library
 
 T = TypeVar("T")

@@ -24,10 +24,11 @@ from app.content.names import Name
 from app.errors import BadRequest, ContentUnknown, SourceLied, UpstreamForbidden, UpstreamRefused, UpstreamUnavailable
 from app.hub.authorities import Answered, Listed, RepositoryAuthority, ResponseAuthority
 from app.hub.files import HubFile, HubFiles
-from app.hub.listing import LISTING_TYPE, Listing, asked_paths, is_card
+from app.hub.formats import LISTING_TYPE, RESPONSE_TYPE, repository_scope, request_scope
+from app.hub.listing import Listing, asked_paths, is_card
 from app.hub.memory import HubMemory
 from app.hub.repository import Repository
-from app.hub.response import MEDIA_TYPE, RESPONSE_SIZE_MAX, HubRefused, HubResponse, Streamed
+from app.hub.response import RESPONSE_SIZE_MAX, HubRefused, HubResponse, Streamed
 from app.hub.source import HubSource, Unlisted
 from app.hub.target import Target, parse_target
 from app.observability.labels import Labels
@@ -215,13 +216,13 @@ class Hub:
         return Repository(self.source.url, self._access, self.memory, self.files, listed, listing)
 
     def _scope(self, target: Target) -> Name:
-        return Name.of_scope(f"{self.source.url}/{target.description.repository}")
+        return repository_scope(self.source.url, target)
 
     # Consent to a single request
 
     async def _admit(self, target: Target, authorization: str | None) -> Answered:
         """The successful response that this client may read."""
-        scope = Name.of_scope(f"{self.source.url}/{target.at('')}")
+        scope = request_scope(self.source.url, target)
         subject: Subject[Answered] = self._subject(str(target), scope, authorization)
         # The client may already have waited for a listing.
         subject = replace(subject, within=self._within(target), silent_seconds=SILENT_SECONDS - LISTING_SECONDS)
@@ -264,7 +265,7 @@ def open_hubs(
         core.sources.catalogues,
         kind="file",
         size_max=RESPONSE_SIZE_MAX,
-        is_type=lambda media_type: media_type in (MEDIA_TYPE, LISTING_TYPE),
+        is_type=lambda media_type: media_type in (RESPONSE_TYPE, LISTING_TYPE),
     )
     return {one.name: Hub(one.name, HubSource(one.url, api), core, documents, access, labels) for one in locations}
 

@@ -19,7 +19,6 @@ from app.hub.target import Target
 if TYPE_CHECKING:
     from hashlib import _Hash
 
-LISTING_TYPE = "application/vnd.peerd.hub-listing"
 
 ENTRIES_MAX = 5000
 LISTING_BYTES_MAX = 4 << 20

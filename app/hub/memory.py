@@ -26,8 +26,9 @@ from app.content.names import Name, Resolution
 from app.content.source import Delegate, NoDelegate
 from app.content.validator import Validator
 from app.errors import BadRequest, SourceLied, UpstreamUnavailable
-from app.hub.listing import LISTING_TYPE, ListedFile, Listing, commit_in
-from app.hub.response import HEAD_BYTES_MAX, MEDIA_TYPE, HubRefused, HubResponse, Streamed
+from app.hub.formats import LISTING_TYPE, RESPONSE_TYPE, Kind, name_of, revision_of
+from app.hub.listing import ListedFile, Listing, commit_in
+from app.hub.response import HEAD_BYTES_MAX, HubRefused, HubResponse, Streamed
 from app.hub.source import HubSource, Unlisted
 from app.hub.target import Target, parse_target
 from app.reading.build import Core
@@ -137,7 +138,7 @@ class HubMemory:
 
     def _commit_names(self, target: Target, *, is_private: bool) -> list[Name]:
         """The name of a revision's commit, and then the one that older versions use for the spelling of this target."""
-        subjects = dict.fromkeys(f"{one.repository}@{one.revision}" for one in (target.description, target))
+        subjects = dict.fromkeys(map(revision_of, (target.description, target)))
         return [self._name("commit", subject, is_private=is_private) for subject in subjects]
 
     async def _commit(self, target: Target, credential: str | None, delegate: Delegate) -> Resolution:
@@ -256,7 +257,7 @@ class HubMemory:
             data = response.to_bytes()
             if not response.body:
                 self._files[Digest.of(data)] = response
-            return self._keep(data, MEDIA_TYPE, is_private=is_private)
+            return self._keep(data, RESPONSE_TYPE, is_private=is_private)
 
         async def usable(found: Resolution) -> bool:
             return await self._read(found, is_private=is_private) is not None
@@ -307,16 +308,17 @@ class HubMemory:
 
     def documents(self, tree: Target, files: Iterable[Target], *, is_private: bool) -> dict[Name, Resolution]:
         """What this node has stored to serve files of a commit without the hub. Each has a digest and a size."""
-        responses = [("response", target) for target in (tree, tree.description, tree.refs, *files)]
+        targets = (tree, tree.description, tree.refs, *files)
+        responses = [self._name("response", target, is_private=is_private) for target in targets]
         stored: dict[Name, Resolution] = {}
-        for name in (self._name(*one, is_private=is_private) for one in (("listing", tree), *responses)):
+        for name in (self._name("listing", tree, is_private=is_private), *responses):
             found = self._resolver.remembered(name) or self._resolver.remembered(Name.of_kept(name))
             if found is None or (digest := found.digest) is None:
                 continue
             key = self._key(digest, is_private=is_private)
             remembered = self._files.get(digest, self._listings.get(digest))
             if self._cache.get(key) is None and remembered is not None:  # Other nodes cannot get it from memory.
-                self._keep(remembered.to_bytes(), found.media_type or MEDIA_TYPE, is_private=is_private)
+                self._keep(remembered.to_bytes(), found.media_type or RESPONSE_TYPE, is_private=is_private)
             if (entry := self._cache.get(key)) is not None and entry.whole:
                 stored[name] = replace(found, size=entry.meta.size)
         return stored
@@ -332,8 +334,8 @@ class HubMemory:
         """The name of the listing of a commit that the hub gives to all clients."""
         return self._name("listing", tree, is_private=False)
 
-    def _name(self, kind: str, subject: Target | str, *, is_private: bool) -> Name:
-        return Name.of_hub(self._source.url, f"{kind} {subject}", is_private=is_private)
+    def _name(self, kind: Kind, subject: Target | str, *, is_private: bool) -> Name:
+        return name_of(self._source.url, kind, subject, is_private=is_private)
 
     async def _resolve(
         self,

@@ -15,11 +15,8 @@ from app.content.json_text import parsed
 from app.errors import UpstreamRefused
 from app.upstream.hub_api import BODY_BYTES_MAX
 
-MEDIA_TYPE = "application/vnd.peerd.hub-response"
-"""Media type of the documents that nodes exchange."""
-
 RESPONSE_SIZE_MAX = BODY_BYTES_MAX + 128 * 1024
-"""Maximum size of such a document in bytes."""
+"""Maximum size in bytes of a document that nodes exchange."""
 
 HEAD_BYTES_MAX = 128 * 1024
 """Of the first line of such a document."""

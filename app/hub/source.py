@@ -1,6 +1,5 @@
 """Requests to a model hub, and the interpretation of its responses."""
 
-import hashlib
 import re
 from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager
@@ -11,6 +10,7 @@ from app.consent.subject import Inconclusive
 from app.content.digest import Digest
 from app.content.json_text import parsed
 from app.errors import PeerdError, SourceLied, UpstreamUnavailable
+from app.hub.formats import own_etag
 from app.hub.listing import ENTRIES_MAX, LISTING_BYTES_MAX, Listing
 from app.hub.response import HubRefused, HubResponse, Streamed
 from app.hub.target import Target, parse_target
@@ -165,11 +165,11 @@ class HubSource:
         A file of more than BODY_BYTES_MAX gets a response without a digest, and no bytes.
         """
         if size is not None and size > BODY_BYTES_MAX:
-            return HubResponse.of_file(target.revision, etag or _own_etag(target), size, None), None
+            return HubResponse.of_file(target.revision, etag or own_etag(target), size, None), None
         answer = await self._api.ask("GET", f"{self.url}/{target}", authorization)
         if answer.status != 200:
             raise HubRefused(HubResponse.of(answer.status, answer.headers, answer.body or b""))
-        etag = etag or _etag(answer.headers) or _own_etag(target)
+        etag = etag or _etag(answer.headers) or own_etag(target)
         if (data := answer.body) is None:
             return HubResponse.of_file(target.revision, etag, size, None), None
         if size not in (None, len(data)):
@@ -222,11 +222,6 @@ async def _chained(start: bytes, rest: AsyncIterator[bytes]) -> AsyncIterator[by
 
 def _etag(headers: Mapping[str, str]) -> str:
     return (headers.get("X-Linked-Etag") or headers.get("ETag", "")).removeprefix("W/").strip('"')
-
-
-def _own_etag(file: Target) -> str:
-    """For a file at a commit that has none. Clients store files by their ETag, so no two may share one."""
-    return hashlib.sha1(str(file).encode(), usedforsecurity=False).hexdigest()
 
 
 def _size(headers: Mapping[str, str]) -> int | None:

@@ -1,6 +1,5 @@
 """Parses the list of what is kept: the key `keep` of a YAML file. It does no I/O."""
 
-import hashlib
 from collections.abc import Mapping
 from dataclasses import dataclass
 from difflib import get_close_matches
@@ -12,6 +11,7 @@ from pydantic import AliasChoices, BaseModel, BeforeValidator, ConfigDict, Field
 
 from app.content.reference import FileReference, ImageReference, ModelReference, Selection, parse_reference
 from app.errors import BadRequest
+from app.keeping.formats import id_of_entry
 from app.keeping.goal import Goal
 from app.settings.loading import EMPTY_VALUES, KEEP_KEY, file_fault
 
@@ -39,7 +39,7 @@ class ListEntry:
     @cached_property
     def id(self) -> str:
         """Identifies the goal and the selector on all nodes."""
-        return hashlib.sha256(repr((self.goal.id, self.selector)).encode()).hexdigest()[:32]
+        return id_of_entry(self.goal.id, self.selector)
 
     def matches(self, labels: Mapping[str, str]) -> bool:
         """Whether a node with these labels is a candidate."""
@@ -47,7 +47,7 @@ class ListEntry:
 
 
 class _Written(BaseModel):
-    """An entry as the operator wrote it."""
+    """An entry as the operator wrote it. Lists outlast releases, so no key may be renamed or removed."""
 
     model_config = ConfigDict(extra="forbid")
 

@@ -5,13 +5,11 @@ false positives that is wrong once in 10^12 lookups, and at the highest rate onc
 """
 
 from collections.abc import Iterable
-from enum import StrEnum
 from functools import lru_cache
 
 from app.cache.advertised import HeldListener
+from app.keeping.formats import filter_keys
 from peerd_gossip import Gossip, MemberState, key_hash
-
-KEYS_PER_FACT = 6
 
 HASHED_FACTS_MAX = 4096
 """The same statements are looked up every second."""
@@ -24,26 +22,6 @@ ALONE_SECONDS = 15.0
 
 FILTERS_SECONDS_MAX = 60.0
 """How long it waits for the filters of all members."""
-
-
-class Statement(StrEnum):
-    """What a node says about kept content."""
-
-    GOALS = "has goals"
-    VERSIONS = "names the versions that it holds"
-    PLATFORM = "names its platform"
-    UNDECIDED = "does not know yet which entries are for it"
-    APPLIED = "has applied the list"
-    CHANGED = "has lately got other entries for the goal"
-    CANDIDATE = "is a candidate for the entry"
-    HOLDS = "holds the goal"
-    FAILS = "fails at the goal"
-    IRREPLACEABLE = "cannot get from upstream the goal"
-    DELETED = "keeps the deleted digest"
-
-    def about(self, *subject: str) -> str:
-        """The statement about an ID, about a goal in one version, or about a digest in a repository."""
-        return " ".join((self, *subject))
 
 
 class Facts:
@@ -61,8 +39,8 @@ class Facts:
         self._own[topic] = frozenset(facts)
         if self._own[topic] == before:
             return
-        self._listener.gone([key for fact in before - self._own[topic] for key in _keys(fact)])
-        self._listener.held([key for fact in self._own[topic] - before for key in _keys(fact)])
+        self._listener.gone([key for fact in before - self._own[topic] for key in filter_keys(fact)])
+        self._listener.held([key for fact in self._own[topic] - before for key in filter_keys(fact)])
 
     def nodes(self, fact: str) -> frozenset[str]:
         """The live nodes that make a statement, including this one."""
@@ -82,10 +60,6 @@ class Facts:
         return not seen.missing and running_seconds >= (ALONE_SECONDS if is_alone else SETTLE_SECONDS)
 
 
-def _keys(fact: str) -> list[str]:
-    return [f"fact:{number}:{fact}" for number in range(KEYS_PER_FACT)]
-
-
 @lru_cache(HASHED_FACTS_MAX)
 def _hashes(fact: str) -> tuple[int, ...]:
-    return tuple(map(key_hash, _keys(fact)))
+    return tuple(map(key_hash, filter_keys(fact)))

@@ -27,8 +27,8 @@ from app.errors import (
 from app.hub.hub import Hub
 from app.hub.source import Unlisted
 from app.hub.target import parse_target
+from app.keeping.formats import Holding
 from app.keeping.goal import Goal, Progress
-from app.keeping.holdings import Holding
 from app.keeping.kept_list import POLL_SECONDS
 from app.keeping.rules import SeenVersion, version_to_keep
 from app.keeping.versions import KeptVersions

@@ -1,22 +1,14 @@
 """What a node should have, how far it is with that, and the interface of those that give the keeper goals."""
 
-import hashlib
 from collections.abc import Collection
 from dataclasses import dataclass
 from functools import cached_property
 from typing import Literal, Protocol
 
 from app.calls.documents import GoalReason, GoalState
-from app.content.reference import (
-    ALL_FILES,
-    FileReference,
-    ImageReference,
-    ModelReference,
-    Reference,
-    Selection,
-    full_text,
-)
+from app.content.reference import ALL_FILES, ImageReference, Reference, Selection
 from app.errors import PeerdError
+from app.keeping.formats import id_of_goal, subject_of
 from app.operations.puller import PullJob
 
 
@@ -39,20 +31,12 @@ class Goal:
     @cached_property
     def id(self) -> str:
         """Identifies the content and the reason, on all nodes and across restarts."""
-        parts = (self.reason, full_text(self.reference), *map(sorted, (self.selection.include, self.selection.exclude)))
-        return hashlib.sha256(repr(parts).encode()).hexdigest()[:32]
+        return id_of_goal(self.reason, self.reference, self.selection)
 
     @cached_property
     def subject(self) -> str:
         """Identifies the repository or the URL, which stays the same if an entry is edited."""
-        match reference := self.reference:
-            case ImageReference():
-                text = f"image {reference.registry}/{reference.repository}"
-            case ModelReference():
-                text = f"model {reference.hub}/{reference.repository}"
-            case FileReference():
-                text = f"url {reference.url.partition('?')[0]}"
-        return hashlib.sha256(text.encode()).hexdigest()[:32]
+        return subject_of(self.reference)
 
 
 @dataclass(slots=True)

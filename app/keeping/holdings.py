@@ -1,14 +1,10 @@
 """What this node keeps for each goal. It protects that from eviction, also after a restart, and limits its size."""
 
 import asyncio
-import hashlib
 import logging
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from contextlib import contextmanager, suppress
-from dataclasses import dataclass, field, replace
-from functools import cached_property
-
-from pydantic import TypeAdapter
+from dataclasses import replace
 
 from app.cache import advertised
 from app.cache.chunk_cache import UNREADABLE_SECONDS, ChunkCache
@@ -17,6 +13,7 @@ from app.cache.room import overhead_of
 from app.content.key import ContentKey
 from app.content.names import Name, Resolution
 from app.errors import ContentError, NotCached
+from app.keeping.formats import KEPT_JSON, Holding
 
 log = logging.getLogger(__name__)
 
@@ -30,50 +27,10 @@ HASHING_SHARE = 0.25
 """The share of the time for which kept bytes are read and hashed, one chunk at a time, while a check runs."""
 
 
-@dataclass(frozen=True)
-class Holding:
-    """One version of a goal that was completely in the cache. It has names only as hashes, because it is stored.
-
-    Attributes:
-        version: the digest of an image, the commit of a model, or the ID of a file.
-        seen_at: when upstream last named this version, in seconds since the epoch; 0 if that is unknown.
-        parts: the sizes of its manifests, blobs, files and responses of a hub, by `Meta.content_id`.
-        keys: under which the cache has them.
-        is_private: whether it is a model that needs a token.
-        is_deleted: whether it is an image for which upstream's last answer was 404.
-        subject: `Goal.subject`; None if release 0.4.0 or an earlier one has stored it.
-        names: what leads to this version without upstream: `Resolution.to_json` by `Name.identity`.
-    """
-
-    version: str
-    seen_at: float
-    parts: dict[str, int]
-    keys: tuple[str, ...] = ()
-    is_private: bool = False
-    is_deleted: bool = False
-    subject: str | None = None
-    names: dict[str, str] = field(default_factory=dict)
-
-    @cached_property
-    def resolutions(self) -> dict[Name, Resolution]:
-        """The parsed `names`. Raises ValueError if they were damaged on disk."""
-        return {Name(identity): Resolution.from_json(text) for identity, text in self.names.items()}
-
-    @cached_property
-    def content(self) -> str:
-        """Equal for holdings that can replace each other. One version of an image has other parts on each platform."""
-        if self.version not in self.parts:  # A model. Nodes may have different responses of the hub about it.
-            return f"commit {self.version}"
-        return hashlib.sha256(" ".join(sorted(self.parts)).encode()).hexdigest()[:32]
-
-
-_STORED = TypeAdapter(dict[str, Holding])
-
-
 def stored_holdings(layout: Layout) -> dict[str, Holding]:
     """The holdings of the last run, by goal ID."""
     try:
-        return _STORED.validate_json(read_whole(layout.kept))
+        return KEPT_JSON.validate_json(read_whole(layout.kept))
     except (FileNotFoundError, NotADirectoryError):
         return {}
     except (OSError, ValueError) as error:
@@ -259,7 +216,7 @@ class Holdings:
         """Write the holdings if they have changed, or if the disk has refused them before."""
         if is_changed or self._is_dirty:
             try:
-                write_whole(self._cache.layout.kept, _STORED.dump_json(self._held).decode())
+                write_whole(self._cache.layout.kept, KEPT_JSON.dump_json(self._held).decode())
                 self._saved = dict(self._held)
                 self._is_dirty = False
             except OSError as error:

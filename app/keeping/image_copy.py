@@ -19,8 +19,8 @@ from app.content.manifest_document import BlobDescriptor
 from app.content.reference import ImageReference
 from app.errors import ContentUnknown, DigestMismatch, PeerdError, Unobtainable
 from app.keeping.facts import Facts
+from app.keeping.formats import has_received, steps_of
 from app.keeping.goal import Unsuitable
-from app.keeping.own_pulls import has_received, steps_of
 from app.reading.manifests import FoundManifest
 
 POLL_SECONDS = 0.1

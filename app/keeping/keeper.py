@@ -13,7 +13,8 @@ from app.content.digest import Digest
 from app.content.manifest_document import Platform
 from app.content.reference import ImageReference
 from app.errors import NotCached, PeerdError
-from app.keeping.facts import Facts, Statement
+from app.keeping.facts import Facts
+from app.keeping.formats import Statement
 from app.keeping.goal import Goal, GoalSource, Progress, Unsuitable
 from app.keeping.holdings import Holdings
 from app.keeping.rules import is_ready

@@ -1,7 +1,6 @@
 """The source of kept goals: follows the list and this node's labels, and decides which entries fall to this node."""
 
 import asyncio
-import hashlib
 import logging
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Mapping, Sequence
@@ -12,10 +11,11 @@ from app.consent.access import scope_of
 from app.content.names import Name
 from app.content.reference import ImageReference
 from app.keeping.entries import ListEntry, parse_list
-from app.keeping.facts import Facts, Statement
+from app.keeping.facts import Facts
+from app.keeping.formats import Statement, changes_of, id_of_list, older_id_of_list, ranked
 from app.keeping.goal import Goal
 from app.keeping.holdings import Holdings
-from app.keeping.placement import Placement, View, ranked
+from app.keeping.placement import Placement, View
 from app.settings.loading import KEEP_KEY
 
 log = logging.getLogger(__name__)
@@ -146,7 +146,7 @@ class KeptList:
 
     def _changes(self, goal_id: str) -> tuple[str, str]:
         entries = [(entry.id, entry.copies, entry.goal.unpack) for entry in self.entries_of(goal_id)]
-        return Statement.CHANGED.about(goal_id), Statement.CHANGED.about(goal_id, repr(entries))
+        return changes_of(goal_id, entries)
 
     def is_required(self, goal: Goal) -> bool:
         """Whether an entry names this node among all that must have a goal, rather than a number of nodes."""
@@ -258,9 +258,8 @@ class KeptList:
 
     def _identify(self, entries: Sequence[ListEntry]) -> None:
         """Compute the IDs by which nodes compare their lists."""
-        self._list_id = hashlib.sha256(repr([self._changes(one) for one in self._by_goal]).encode()).hexdigest()
-        # Release 0.3.0 waits for this one, which lacks the numbers of copies.
-        self._older_list_id = hashlib.sha256(" ".join(entry.id for entry in entries).encode()).hexdigest()
+        self._list_id = id_of_list(map(self._changes, self._by_goal))
+        self._older_list_id = older_id_of_list(entry.id for entry in entries)
 
     async def follow_file(self, path: Path) -> None:
         """Read the list, and again whenever it changes. An unusable file changes nothing."""

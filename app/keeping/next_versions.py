@@ -22,10 +22,10 @@ from app.calls.nodes import OtherNodes
 from app.calls.table import PULLED, PULLING
 from app.concurrency.tasks import Tasks
 from app.containerd.store.inventory import Change, HeldImage, ImageName
-from app.content.manifest_document import Platform
 from app.content.names import Name
 from app.content.reference import ImageReference
 from app.keeping.facts import Facts
+from app.keeping.formats import FOLLOWS_PULLS, has_pulled, knows, pulls, uses
 from app.keeping.goal import Goal
 
 log = logging.getLogger(__name__)
@@ -47,8 +47,6 @@ GOSSIP_SECONDS = 10.0
 
 WITHDRAWN_SECONDS = 5.0
 """How long a tentative version stays when no node pulls it. Gossip may briefly take a busy node for dead."""
-
-_FOLLOWS = "follows pulls in progress"
 
 
 @dataclass(slots=True)
@@ -113,10 +111,10 @@ class NextVersions:
 
     def is_being_pulled(self, image: ImageReference) -> bool:
         """Whether a node pulls an image, or has said so in a notice and has not finished."""
-        if self._facts.nodes(_pulls(image)):
+        if self._facts.nodes(pulls(image)):
             return True
         version = self._versions.get(replace(image, tag=None))
-        return version is not None and version.is_tentative and not self._facts.nodes(_has_pulled(image))
+        return version is not None and version.is_tentative and not self._facts.nodes(has_pulled(image))
 
     def is_new(self, image: ImageReference) -> bool:
         """Whether an image is of a chosen repository, and this node knows of no completed pull."""
@@ -126,13 +124,13 @@ class NextVersions:
 
     def receive(self, image: ImageReference, *, is_tentative: bool = False) -> None:
         """Take another node's notice. It is tentative if that node is still pulling."""
-        is_used = any(_uses(one) == _uses(image) for one in self._pulled)
+        is_used = any(uses(one) == uses(image) for one in self._pulled)
         if is_used and image.digest is not None and not self.is_pulled(image):
             self._add(image, is_tentative=is_tentative)
 
     def pull_began(self, image: ImageReference) -> None:
         """This node's containerd has begun to pull an image that `is_new`. `pull_ended` must follow."""
-        is_first = replace(image, tag=None) not in self._versions and not self._facts.nodes(_pulls(image))
+        is_first = replace(image, tag=None) not in self._versions and not self._facts.nodes(pulls(image))
         self._pulling.add(replace(image, tag=None))
         self._update()
         if is_first:
@@ -167,13 +165,13 @@ class NextVersions:
             await asyncio.sleep(seconds)
             if replace(image, tag=None) not in (self._pulling if is_tentative else self._pulled):
                 return  # The notice would no longer be true.
-            users = self._facts.nodes(_uses(image))
+            users = self._facts.nodes(uses(image))
             if is_tentative:
-                users &= self._facts.nodes(_FOLLOWS)
-            names = list(users - self._facts.nodes(_knows(image)) - notified)
+                users &= self._facts.nodes(FOLLOWS_PULLS)
+            names = list(users - self._facts.nodes(knows(image)) - notified)
             random.shuffle(names)
             # Other nodes may have pulled it at the same time, and be sending notices too.
-            unaware = (name for name in names if name not in self._facts.nodes(_knows(image)))
+            unaware = (name for name in names if name not in self._facts.nodes(knows(image)))
             answers, _ = await self._others.ask_all(
                 unaware, PULLING if is_tentative else PULLED, PulledImage(str(image))
             )
@@ -202,9 +200,9 @@ class NextVersions:
 
     def _follow(self, image: ImageReference, version: _Version) -> None:
         """Apply what nodes say about the pull of a tentative version."""
-        if image in self._pulled or self._facts.nodes(_has_pulled(image)):
+        if image in self._pulled or self._facts.nodes(has_pulled(image)):
             self._confirm(version)
-        elif self._facts.nodes(_pulls(image)):
+        elif self._facts.nodes(pulls(image)):
             version.until = self._clock() + WITHDRAWN_SECONDS
         elif version.until <= self._clock():
             log.info("%s (prepared): given up, because its pull has failed or was cancelled", version.goal.reference)
@@ -223,25 +221,9 @@ class NextVersions:
 
     def _statements(self) -> Iterator[str]:
         for image in self._pulled:
-            yield from (_FOLLOWS, _uses(image), _has_pulled(image))
-        yield from map(_pulls, self._pulling)
-        yield from map(_knows, (*self._pulled, *self._pulling, *self._versions))
-
-
-def _uses(image: ImageReference) -> str:
-    return f"uses {image.registry}/{image.repository} on {Platform.here()}"
-
-
-def _pulls(image: ImageReference) -> str:
-    return f"pulls {image.registry}/{image.repository}@{image.digest}"
-
-
-def _has_pulled(image: ImageReference) -> str:
-    return f"has pulled {image.registry}/{image.repository}@{image.digest}"
-
-
-def _knows(image: ImageReference) -> str:
-    return f"knows {image.registry}/{image.repository}@{image.digest}"
+            yield from (FOLLOWS_PULLS, uses(image), has_pulled(image))
+        yield from map(pulls, self._pulling)
+        yield from map(knows, (*self._pulled, *self._pulling, *self._versions))
 
 
 def _with_tag(image: ImageReference, change: Change) -> ImageReference:

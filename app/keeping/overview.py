@@ -1,7 +1,6 @@
 """Shows what is kept or prepared, on how many of the wanted nodes, and why not: for the API and for metrics."""
 
 import asyncio
-import hashlib
 from collections import Counter, defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
@@ -11,15 +10,14 @@ from app.calls.documents import GoalQuestion, GoalReport, GoalReports, GoalState
 from app.calls.nodes import OtherNodes
 from app.calls.table import GOALS
 from app.concurrency.single_flight import SingleFlight
+from app.consent.formats import PUBLIC
 from app.consent.records import Records
-from app.consent.rule import PUBLIC
 from app.content.digest import Digest
 from app.content.key import ContentKey
 from app.content.reference import FileReference, ImageReference, ModelReference, Reference
 from app.keeping.entries import ListEntry
-from app.keeping.facts import Statement
+from app.keeping.formats import Holding, Statement, alias
 from app.keeping.goal import Goal, Progress
-from app.keeping.holdings import Holding
 from app.keeping.keeper import Keeper
 from app.keeping.kept_list import KeptList
 from app.keeping.versions import KeptVersions
@@ -173,13 +171,6 @@ class Overview:
         if self._is_shown(entries[0].goal) and not any(report.is_private for report in by_node.values()):
             return str(entries[0].goal.reference)
         return f"entry {(self._kept.entries or []).index(entries[0]) + 1} of the list"
-
-
-def alias(reference: Reference) -> str:
-    """A hash of a reference. The tag of an image does not count if it has a digest, nor does the query of a URL."""
-    if isinstance(reference, ImageReference) and reference.digest is not None:
-        reference = replace(reference, tag=None)
-    return hashlib.sha256(str(reference).removesuffix("?…").encode()).hexdigest()[:32]
 
 
 def _aliases(entries: Sequence[ListEntry], by_node: Mapping[str, GoalReport]) -> set[str]:

@@ -22,6 +22,7 @@ from app.content.location import BlobInRegistry, ManifestInRegistry
 from app.content.reference import ImageReference
 from app.fetching.in_order import next_in_order
 from app.keeping.facts import Facts
+from app.keeping.formats import has_received, steps_of
 from app.keeping.next_versions import NextVersions
 
 log = logging.getLogger(__name__)
@@ -36,21 +37,6 @@ FAILED_SECONDS = 5.0
 
 WATCHED_MAX = 8
 """How many pulls are watched at a time. Other nodes hear of further ones when these have ended."""
-
-STEP_BYTES_MIN = 16 << 20
-STEPS_MAX = 32
-"""The progress of a blob is published in steps, because each is a change of the node's filter."""
-
-
-def steps_of(size: int) -> list[int]:
-    """The positions at which the progress of a blob is published. The last is its size."""
-    step = max(STEP_BYTES_MIN, size // STEPS_MAX + 1)
-    return [*range(step, size, step), size]
-
-
-def has_received(digest: Digest, stop: int) -> str:
-    """The fact that a node has the bytes of a blob before one of its steps. They may not be verified yet."""
-    return f"has received {digest} up to {stop}"
 
 
 @dataclass(slots=True)

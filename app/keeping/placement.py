@@ -10,8 +10,8 @@ leaves moves only its own part. Four rules refine that:
 """
 
 from dataclasses import dataclass
-from functools import lru_cache
-from hashlib import blake2b
+
+from app.keeping.formats import ranked
 
 ANNOUNCED_SECONDS = 3.0
 """Gossip reaches 99 % of a thousand nodes within two seconds."""
@@ -78,9 +78,3 @@ class Placement:
             chosen.append(name)
             counted += name in view.holders or name not in view.failing
         return chosen
-
-
-@lru_cache(maxsize=256)
-def ranked(goal_id: str, names: frozenset[str]) -> tuple[str, ...]:
-    """Nodes in the order in which they are chosen for a goal."""
-    return tuple(sorted(names, key=lambda name: blake2b(f"{goal_id} {name}".encode(), digest_size=16).digest()))

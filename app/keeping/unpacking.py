@@ -26,6 +26,7 @@ from app.content.image_walk import ImageWalk
 from app.content.manifest_document import DOCUMENT_SIZE_MAX, BlobDescriptor, NotAnImage, Platform, children
 from app.content.reference import ImageReference
 from app.errors import DigestMismatch, Unobtainable
+from app.keeping.formats import needs_links
 from app.keeping.goal import Goal, Unsuitable
 from app.keeping.image_copy import Copies, ImageCopy
 from app.keeping.layers import layers_of, needed_bytes, room_for_snapshots
@@ -138,7 +139,7 @@ class Unpacker:
 
     async def unpack(self, goal: Goal, image: ImageReference) -> bool:
         """See `Unpacker`."""
-        pulled_by = f"pulling {image.digest}"
+        pulled_by = needs_links(image)
 
         def publish(is_pulling: bool) -> None:
             """A pull that only unpacks needs no links."""

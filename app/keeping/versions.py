@@ -23,12 +23,10 @@ from app.content.manifest_document import Platform
 from app.content.names import Name, Resolution
 from app.content.reference import ImageReference
 from app.errors import BadRequest, ContentUnknown, PeerdError, SourceError
-from app.keeping.facts import Statement
+from app.keeping.formats import Holding, Statement, ranked
 from app.keeping.goal import Goal
-from app.keeping.holdings import Holding
 from app.keeping.kept_list import KeptList
 from app.keeping.parts import check_parts, digest_of
-from app.keeping.placement import ranked
 from app.keeping.rules import SeenVersion, version_to_keep
 from app.reading.manifests import Manifests
 from app.upstream import UpstreamSource

@@ -28,7 +28,7 @@ NAMES_MAX = 3
 
 
 class Reason(StrEnum):
-    """Azure/peerd's reasons, and two for containerd's mirror configuration."""
+    """Azure/peerd's reasons, and two for containerd's mirror configuration. Alerts match them: they must not change."""
 
     INITIALIZING = "P2PInitializing"
     CONNECTED = "P2PConnected"

@@ -14,7 +14,6 @@ counted, and neither are responses that are not cached, because it is unknown wh
 other.
 """
 
-import hashlib
 import time
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, replace
@@ -26,6 +25,7 @@ from app.api.models import Image
 from app.content.byte_range import ByteRange, chunk_count, chunk_range
 from app.content.location import BlobInRegistry, Location
 from app.content.source import Content
+from app.observability.formats import piece_size, reported_id
 from app.observability.labels import is_shown
 
 CONTENTS_MAX = 1000
@@ -38,9 +38,6 @@ CONTENTS_REPORTED_MAX = 80
 
 NAME_LENGTH_MAX = 200
 """Longer names are truncated."""
-
-PIECES_MAX = 1024
-_PIECE_SIZE_MIN = 64 << 10
 
 
 @dataclass(slots=True)
@@ -80,11 +77,6 @@ class Received:
         self.at = max(self.at, other.at)
 
 
-def piece_size(size: int) -> int:
-    """Return the piece size for a blob of `size` bytes: a power of two with which it has at most PIECES_MAX pieces."""
-    return max(_PIECE_SIZE_MIN, 1 << (chunk_count(size, PIECES_MAX) - 1).bit_length())
-
-
 def name_of(location: Location, consent: str) -> str:
     """Return the name of an image or file for people, without query, user name and password; or only its host."""
     host = location.host.rpartition("@")[2]
@@ -112,7 +104,7 @@ class Copies:
             name = f"{name[: NAME_LENGTH_MAX - 1]}…"
         identity = name, str(content.digest or content.key)
         if (known := self._known.pop(identity, None)) is None:
-            known = Received(name, hashlib.sha256(identity[1].encode()).hexdigest()[:32], content.size, 0, 0, 0)
+            known = Received(name, reported_id(identity[1]), content.size, 0, 0, 0)
         self._known[identity] = known  # Now it is the newest.
         touched = span.chunks(piece_size(content.size))
         known.count += len(span)

@@ -10,14 +10,13 @@ import asyncio
 import logging
 from collections.abc import AsyncIterator, Callable, Container, Iterator
 from contextlib import asynccontextmanager, suppress
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from itertools import count
-from typing import Literal
 
 from cachetools import FIFOCache
-from pydantic import BaseModel
 
 from app.cache.layout import Layout, read_whole, write_whole
+from app.observability.formats import Label, SavedLabels
 
 log = logging.getLogger(__name__)
 
@@ -38,36 +37,6 @@ def is_shown(consent: str, *, is_anonymous: bool, is_private_model: bool = False
     `is_anonymous`: getting the content took no credential, and no query or `;` parameters, which may be a signature.
     """
     return not is_private_model and (consent == "cluster" or (consent == "auto" and is_anonymous))
-
-
-@dataclass(frozen=True, slots=True)
-class Label:
-    """A name of a manifest or a file.
-
-    Attributes:
-        name: `registry/repository:tag`, `registry/repository@digest`, a URL, or `hub://repository@commit`.
-        content: see `Meta.content_id`.
-        size: in bytes.
-        scope: of an image: the identity of its repository (`Name.of_scope`).
-    """
-
-    kind: Literal["image", "file", "model"]
-    name: str
-    content: str
-    size: int
-    scope: str | None = None
-
-    @property
-    def is_tag(self) -> bool:
-        """Whether this is an image's tag, which names only one manifest at a time."""
-        return self.kind == "image" and "@" not in self.name
-
-
-class _Saved(BaseModel):
-    """The file. Its labels count only with the same `--consent`, because another value may forbid them."""
-
-    consent: str
-    labels: list[Label]
 
 
 class Labels:
@@ -132,7 +101,7 @@ class Labels:
 
     async def _load(self) -> None:
         try:
-            saved = await asyncio.to_thread(lambda: _Saved.model_validate_json(read_whole(self._path)))
+            saved = await asyncio.to_thread(lambda: SavedLabels.model_validate_json(read_whole(self._path)))
         except FileNotFoundError:
             return
         except (OSError, ValueError):
@@ -149,7 +118,7 @@ class Labels:
         if self._is_saved:
             return
         self._is_saved = True
-        saved = _Saved(consent=self.consent, labels=list(self))
+        saved = SavedLabels(consent=self.consent, labels=list(self))
         try:
             await asyncio.to_thread(lambda: write_whole(self._path, saved.model_dump_json(exclude_none=True)))
         except OSError as error:

@@ -17,7 +17,7 @@ from typing import Literal
 
 from app.api.models import Item, ItemList, MissingNodes
 from app.cache.chunk_cache import ChunkCache
-from app.calls.documents import ItemsRequest, NodeItems
+from app.calls.documents import PART_DIGITS, ItemsRequest, NodeItems
 from app.calls.nodes import OtherNodes, UnknownToNode
 from app.calls.table import ITEMS
 from app.concurrency.single_flight import SingleFlight
@@ -32,9 +32,9 @@ from app.content.key import ContentKey
 from app.content.manifest_document import DOCUMENT_SIZE_MAX, children, is_document_type
 from app.content.names import Name
 from app.errors import SourceError
-from app.hub.listing import LISTING_TYPE
-from app.hub.response import MEDIA_TYPE
-from app.observability.labels import Label, Labels, is_shown
+from app.hub.formats import LISTING_TYPE, RESPONSE_TYPE
+from app.observability.formats import Label
+from app.observability.labels import Labels, is_shown
 
 log = logging.getLogger(__name__)
 
@@ -50,7 +50,6 @@ NODE_ITEMS_MAX = 3000
 PARTS_PER_ITEM = 5
 """A list names at most this many parts for each item that it may have, by the last PART_DIGITS of their IDs."""
 
-PART_DIGITS = 16
 MISSING_NAMES_MAX = 10
 
 Kind = Literal["image", "file", "model", "blob"]
@@ -170,7 +169,7 @@ class Items:
             content = entry.meta.content_id
             count = entry.held_bytes
             is_best = content not in held or count >= held[content].count
-            if is_best and (count or not meta.size) and meta.media_type not in (MEDIA_TYPE, LISTING_TYPE):
+            if is_best and (count or not meta.size) and meta.media_type not in (RESPONSE_TYPE, LISTING_TYPE):
                 held[content] = _Held(meta.kind, meta.source, meta.size, count, entry.last_read_wall)
         return held
 

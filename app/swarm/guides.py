@@ -19,9 +19,9 @@ from app.cache import advertised
 from app.cache.chunk_cache import ChunkCache
 from app.cache.entry import Entry
 from app.cache.hashing import checksum_of
-from app.cache.layout import CHECKSUM_SIZE
+from app.cache.layout import CHECKSUM_SIZE, PART_BYTES
 from app.cache.open_file import Slice
-from app.cache.parts import PART_BYTES, parse_parts
+from app.cache.parts import parse_parts
 from app.concurrency.threads import Threads
 from app.content.byte_range import chunk_range
 from app.content.key import ContentKey, common_name
@@ -56,7 +56,7 @@ async def check_anew(cache: ChunkCache, entry: Entry, index: int) -> bool:
 async def find_guide(peers: Peers, content: Content) -> Guide | None:
     """Return a node on which the blob was read, with its order."""
     for key in keys_of(content):
-        path = f"{protocol.content_path(key)}/order"
+        path = f"{protocol.content_path(key)}/{protocol.ORDER}"
 
         async def ask(member: Member, key: ContentKey = key, path: str = path) -> Guide | None:
             order = await peers.document(member, path, lambda text: parse_parts(text, content.size))
@@ -88,7 +88,7 @@ class _PeerGuide:
                 data = data[size:]
             return found
 
-        path = f"{protocol.content_path(self.key)}/parts"
+        path = f"{protocol.content_path(self.key)}/{protocol.PARTS}"
         return await self.peers.post(self.member, path, json.dumps(parts).encode(), divide)
 
 
@@ -106,8 +106,8 @@ class GuideRoutes:
     def routes(self) -> list[Route]:
         """For the peer listener."""
         return [
-            route("GET", "/contents/{key}/order", self._get_order),
-            route("POST", "/contents/{key}/parts", self._get_parts),
+            route("GET", protocol.content_route(protocol.ORDER), self._get_order),
+            route("POST", protocol.content_route(protocol.PARTS), self._get_parts),
         ]
 
     async def _get_order(self, request: Request, _body: bytes) -> bytes | str:

@@ -1,5 +1,7 @@
 """The protocol between nodes on the peer listener: paths, headers and documents.
 
+Nodes of different releases form one cluster, so it must not change (docs/design.md, Formats).
+
     GET  /contents/<key>         with `Range: bytes=a-b`: a chunk that the node has, or a block of one
     POST /contents/<key>/lease   the same, from the chunk's home; JSON: `without`, the nodes that failed for the asker,
                                  and, if the range is only a block of the chunk, `chunk`: where that begins. With
@@ -48,6 +50,14 @@ from pydantic import BaseModel, ConfigDict, NonNegativeInt
 from app.cache.layout import CHECKSUM_SIZE, CHUNKS_MAX
 from app.content.key import ContentKey
 from app.content.names import Name
+
+CONTENTS_PREFIX = "/contents/"
+NAME_ROUTE = "/names/{identity}"
+LEASE, STAT, ORDER, PARTS = "lease", "stat", "order", "parts"
+"""What may follow the key in a path."""
+
+CERTIFICATE_SUFFIX = ".peerd"
+"""Follows the name of a node in its certificate."""
 
 FROM_PEER_HEADER = "X-MS-Peerd-RequestFromPeer"
 NODE_HEADER = "X-MS-Peerd-Node"
@@ -125,12 +135,17 @@ def hold_seconds(answer_seconds: float) -> float:
 @lru_cache(maxsize=64)  # Each request for a chunk needs it.
 def content_path(key: ContentKey) -> str:
     """Return the path for a blob's chunks, with which its other paths begin."""
-    return f"/contents/{quote(key.text, safe=':@')}"
+    return f"{CONTENTS_PREFIX}{quote(key.text, safe=':@')}"
+
+
+def content_route(what: str) -> str:
+    """Return the pattern of a path below a blob, for the router."""
+    return f"{CONTENTS_PREFIX}{{key}}/{what}"
 
 
 def name_path(name: Name) -> str:
     """Return the path for the resolution of a name."""
-    return f"/names/{name.identity}"
+    return NAME_ROUTE.format(identity=name.identity)
 
 
 def parse_checksums(header: str | None) -> list[bytes]:

@@ -14,8 +14,8 @@ from typing import NamedTuple
 
 from bench.gossip_simulation.shared_store import RecordingStore, SharedStore, Truth
 from peerd_gossip.filters.index import Index
+from peerd_gossip.formats import MemberId, member_id
 from peerd_gossip.limits import Limits
-from peerd_gossip.member import MemberId, member_id
 from peerd_gossip.replication.messages import Answer, Message, Rumours, encode_frame
 from peerd_gossip.replication.replicator import Replica
 

@@ -9,7 +9,7 @@ from collections.abc import Sequence
 
 from peerd_gossip.filters.bloom import Bloom
 from peerd_gossip.filters.index import Index
-from peerd_gossip.member import MemberId
+from peerd_gossip.formats import MemberId
 from peerd_gossip.replication.messages import Delta, FilterImage, Stamp
 from peerd_gossip.replication.store import FilterStore
 

@@ -14,29 +14,15 @@ from __future__ import annotations
 import math
 from collections.abc import Iterable
 from dataclasses import dataclass, field
-from hashlib import blake2b
 
-PROBES = 7
+from peerd_gossip.formats import PROBES, probes
+
 SIZE_LOG2_MIN = 10
 SIZE_LOG2_MAX = 20
 FILL_MAX = 0.80
 """A filter with a larger share of bits set is not valid: one with the highest allowed false-positive rate, 10 %, has
 0.72."""
 FP_RATE_MAX = 0.1
-
-_LOW = 0xFFFFFFFF
-
-
-def key_hash(text: str) -> int:
-    """Return the hash of `text` in filters: the first 8 bytes, little-endian, of BLAKE2b over its UTF-8."""
-    return int.from_bytes(blake2b(text.encode(), digest_size=8).digest(), "little")
-
-
-def probes(key: int) -> tuple[int, int, int, int, int, int, int]:
-    """Return seven numbers; the low `size_log2` bits of each are a position of the key in a filter of that size."""
-    a = key & _LOW
-    b = key >> 32
-    return (a, a + b, a + 2 * b + 1, a + 3 * b + 4, a + 4 * b + 10, a + 5 * b + 20, a + 6 * b + 35)
 
 
 def capacity(size_log2: int, fp_rate: float) -> int:

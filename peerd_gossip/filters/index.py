@@ -6,9 +6,9 @@ arrival: one that claims every key is set aside, and so is one that does not fit
 
 from collections.abc import Iterable
 
-from peerd_gossip.filters.bloom import Bloom, probes
+from peerd_gossip.filters.bloom import Bloom
 from peerd_gossip.filters.rows import RowTable
-from peerd_gossip.member import MemberId
+from peerd_gossip.formats import MemberId, probes
 
 
 class Index:

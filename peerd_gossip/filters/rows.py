@@ -14,7 +14,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 
 from peerd_gossip.filters.bloom import Bloom
-from peerd_gossip.member import MemberId
+from peerd_gossip.formats import MemberId
 
 FRESH_MAX = 8
 ROWS_AT_ONCE = 1 << 15  # about 10 ms for a thousand members

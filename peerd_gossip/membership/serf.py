@@ -18,6 +18,7 @@ from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontext
 
 from peerd_gossip._tasks import owned_tasks, sleep_until_set
 from peerd_gossip.errors import SerfError, SerfUnavailable
+from peerd_gossip.formats import SERF_TAGS
 from peerd_gossip.member import Member, MemberState, join_address
 from peerd_gossip.membership.interface import Greeter, Report
 from peerd_gossip.membership.serf_agent import Agent, SerfConfig, agent_running, check_tags
@@ -103,7 +104,7 @@ class SerfMembership:
         try:
             async with asyncio.timeout(self._config.timing.leave_s):
                 if agent is None:
-                    await client.set_tags({}, delete=list(_TAGS))
+                    await client.set_tags({}, delete=list(SERF_TAGS))
                 else:
                     await client.leave()
                     with suppress(TimeoutError):
@@ -328,18 +329,14 @@ async def _counts(client: SerfClient) -> Mapping[str, str]:
     }
 
 
-_TAGS = {"pn": "name", "pl": "life", "pp": "peer_addr", "pg": "gossip_addr", "pz": "zone", "pv": "version"}
-"""Tag names and the Member fields that they contain; short, because Serf allows only 512 bytes for all tags."""
-
-
 def tags_of(me: Member) -> dict[str, str]:
     """Return a member's data as tags for its agent."""
-    return {tag: str(getattr(me, field)) for tag, field in _TAGS.items()}
+    return {tag: str(getattr(me, field)) for tag, field in SERF_TAGS.items()}
 
 
 def member_of(seen: SerfMember) -> Member | None:
     """Return the member described by an agent's tags, or None if there is none."""
-    fields = {field: seen.tags.get(tag, "") for tag, field in _TAGS.items()}
+    fields = {field: seen.tags.get(tag, "") for tag, field in SERF_TAGS.items()}
     try:
         return Member(life=int(fields.pop("life")), **fields)
     except ValueError:

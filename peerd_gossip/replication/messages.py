@@ -4,6 +4,8 @@ Only this module uses protobuf. `decode_frame` and the other decoders return fro
 below. For other input they raise MessageRefused with a label for the counter: `malformed` (not protobuf, columns of
 unequal length, contradictory sizes, numbers out of range), `oversize` (more than a message may contain) or `protocol`
 (another protocol version).
+
+Members of different releases exchange them, so their encoding must not change (`peerd_gossip.formats`).
 """
 
 import zlib
@@ -16,10 +18,9 @@ from google.protobuf.message import DecodeError
 from peerd_gossip._pb import gossip_pb2 as pb
 from peerd_gossip.errors import MessageRefused
 from peerd_gossip.filters.bloom import SIZE_LOG2_MAX, SIZE_LOG2_MIN
-from peerd_gossip.member import Member, MemberId, MemberState
+from peerd_gossip.formats import BUCKETS, PROTOCOL, MemberId
+from peerd_gossip.member import Member, MemberState
 
-PROTOCOL = 1
-BUCKETS = 64
 FRAME_BYTES_MAX = 1 << 20
 STAMPS_MAX = 20_000
 DELTAS_MAX = 10_000

@@ -11,7 +11,7 @@ from collections.abc import Iterable
 from itertools import islice
 
 from peerd_gossip.filters.bloom import FP_RATE_MAX, SIZE_LOG2_MAX, SIZE_LOG2_MIN, capacity, size_log2_for
-from peerd_gossip.member import MemberId
+from peerd_gossip.formats import MemberId
 from peerd_gossip.replication.messages import DELTA_KEYS_MAX, EPOCH_MAX, VERSION_MAX, Delta, FilterImage, Stamp
 from peerd_gossip.replication.store import image_of
 

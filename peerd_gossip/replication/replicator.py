@@ -24,8 +24,8 @@ from typing import Literal, NamedTuple, assert_never
 
 from cachetools import FIFOCache
 
+from peerd_gossip.formats import MemberId
 from peerd_gossip.limits import Limits
-from peerd_gossip.member import MemberId
 from peerd_gossip.replication.messages import (
     Answer,
     Delta,

@@ -9,7 +9,7 @@ sent in a few rounds and then dropped; push/pull repairs what it missed (replica
 import random
 from collections.abc import Collection, Iterator, Sequence
 
-from peerd_gossip.member import MemberId
+from peerd_gossip.formats import MemberId
 from peerd_gossip.replication.messages import Delta, Rumours, Stamp
 
 EAGER_KEYS_MAX = 4

@@ -12,7 +12,7 @@ from cachetools import FIFOCache
 
 from peerd_gossip.filters.bloom import Bloom
 from peerd_gossip.filters.index import Index
-from peerd_gossip.member import MemberId
+from peerd_gossip.formats import MemberId
 from peerd_gossip.replication.messages import Delta, FilterImage, Stamp
 
 HIDDEN_MAX = 2048

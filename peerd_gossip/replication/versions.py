@@ -8,18 +8,8 @@ listed. Two members with the same data thus confirm it with 512 bytes, whatever 
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 
-from peerd_gossip.member import MemberId
-from peerd_gossip.replication.messages import BUCKETS, Stamp
-
-_WORD = (1 << 64) - 1
-
-
-def stamp_hash(stamp: Stamp) -> int:
-    """Hash member, epoch and version to 64 bits, with the finaliser of SplitMix64 (Steele, Lea and Flood, 2014)."""
-    x = (stamp.member ^ (stamp.epoch << 32 | stamp.version) * 0x9E3779B97F4A7C15) & _WORD
-    x = ((x ^ (x >> 30)) * 0xBF58476D1CE4E5B9) & _WORD
-    x = ((x ^ (x >> 27)) * 0x94D049BB133111EB) & _WORD
-    return x ^ (x >> 31)
+from peerd_gossip.formats import BUCKETS, MemberId, stamp_hash
+from peerd_gossip.replication.messages import Stamp
 
 
 @dataclass(slots=True)
@@ -42,7 +32,7 @@ class VersionVector:
     def set(self, stamp: Stamp) -> None:
         """Set the current stamp of a member's filter."""
         before = self._stamps.get(stamp.member)
-        change = stamp_hash(stamp) if before is None else stamp_hash(stamp) ^ stamp_hash(before)
+        change = stamp_hash(*stamp) if before is None else stamp_hash(*stamp) ^ stamp_hash(*before)
         self._sums[stamp.member % BUCKETS] ^= change
         self._stamps[stamp.member] = stamp
 
@@ -50,7 +40,7 @@ class VersionVector:
         """Remove the member's stamp and return it."""
         before = self._stamps.pop(member, None)
         if before is not None:
-            self._sums[member % BUCKETS] ^= stamp_hash(before)
+            self._sums[member % BUCKETS] ^= stamp_hash(*before)
         return before
 
     def sums(self) -> tuple[int, ...]:

@@ -7,7 +7,8 @@ from collections.abc import Sequence
 import grpc
 import grpc.aio
 
-from peerd_gossip.transport.tls import TlsFiles, client_credentials, tls_name
+from peerd_gossip.formats import tls_name
+from peerd_gossip.transport.tls import TlsFiles, client_credentials
 
 AGE_S_MAX = 600.0
 """Channels are closed at this age, so that new certificates take effect."""

@@ -20,7 +20,8 @@ from cachetools import TTLCache
 
 from peerd_gossip._tasks import OwnedTasks, owned_tasks, sleep_until_set
 from peerd_gossip.errors import GossipUnavailable, MessageRefused, PeerUnavailable
-from peerd_gossip.member import Member, MemberId
+from peerd_gossip.formats import EXCHANGE, GREET, SERVICE, MemberId, tls_name
+from peerd_gossip.member import Member
 from peerd_gossip.replication.messages import (
     FRAME_BYTES_MAX,
     Greeting,
@@ -36,13 +37,10 @@ from peerd_gossip.replication.messages import (
 )
 from peerd_gossip.transport.channels import CONNECT_S, Channels
 from peerd_gossip.transport.outages import Outages
-from peerd_gossip.transport.tls import TlsErrors, TlsFiles, failure_of, server_credentials, tls_name
+from peerd_gossip.transport.tls import TlsErrors, TlsFiles, failure_of, server_credentials
 
 log = logging.getLogger(__name__)
 
-SERVICE = "peerd.gossip.v1.Gossip"
-EXCHANGE = f"/{SERVICE}/Exchange"
-GREET = f"/{SERVICE}/Greet"
 HELLO_S = 5.0
 REOPEN_S = 1.0
 CALLS_MAX = 1024  # concurrent calls to the listener

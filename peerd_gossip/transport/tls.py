@@ -44,11 +44,6 @@ class TlsFiles:
         return pem
 
 
-def tls_name(name: str) -> str:
-    """Return the DNS name in a member's certificate."""
-    return f"{name}.peerd"
-
-
 def server_credentials(files: TlsFiles) -> grpc.ServerCredentials:
     """Credentials that require a client certificate of the CA.
 

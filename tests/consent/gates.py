@@ -8,11 +8,12 @@ from pathlib import Path
 from app.cache.chunk_cache import ChunkCache
 from app.concurrency.tasks import Tasks
 from app.concurrency.threads import Threads
+from app.consent.formats import Report
 from app.consent.gate import Gate
 from app.consent.ledger import Ledger
 from app.consent.outages import Outages
 from app.consent.records import Records
-from app.consent.rule import ANONYMOUS, Identity, Mode, Report
+from app.consent.rule import ANONYMOUS, Identity, Mode
 from app.consent.strict import StrictGate
 from app.consent.subject import Authority, Kept, Subject, Version
 from app.containerd.store.inventory import HeldImage

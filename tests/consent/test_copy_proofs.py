@@ -6,9 +6,9 @@ import pytest
 
 from app.cache.chunk_cache import ChunkCache
 from app.concurrency.threads import Threads
+from app.consent.formats import PUBLIC, Record, Report, copied_in
 from app.consent.ledger import Ledger
 from app.consent.records import Records
-from app.consent.rule import PUBLIC, Record, Report, copied_in
 from app.content.digest import Digest
 from app.content.key import ContentKey
 from app.content.names import Name

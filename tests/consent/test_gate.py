@@ -4,8 +4,9 @@ from unittest.mock import patch
 
 import pytest
 
+from app.consent.formats import GRANTS_MAX, Record
 from app.consent.gate import REFUSED_SECONDS
-from app.consent.rule import ANONYMOUS, GRANTS_MAX, Identity, Mode, Record
+from app.consent.rule import ANONYMOUS, Identity, Mode
 from app.consent.strict import PUBLIC_SECONDS
 from app.content.key import ContentKey
 from app.errors import ContentUnknown, Unobtainable, UpstreamUnavailable

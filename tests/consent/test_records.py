@@ -9,12 +9,12 @@ from app.cache.chunk_cache import ChunkCache
 from app.cache.layout import Meta
 from app.cache.small import store
 from app.concurrency.threads import Threads
+from app.consent.formats import Record
 from app.consent.records import Records, Refusals
-from app.consent.rule import Record
 from app.content.digest import Digest
 from app.content.key import ContentKey
 from app.content.names import Name
-from app.hub.response import MEDIA_TYPE
+from app.hub.formats import RESPONSE_TYPE
 from app.reading.fingerprints import Fingerprints
 from tests.consent.gates import held_image
 
@@ -98,7 +98,7 @@ async def test_content_is_only_from_its_own_host(cache: ChunkCache) -> None:
     records, blob, response = (
         Records(cache, dict),
         cached(cache, b"blob"),
-        cached(cache, b"said", media_type=MEDIA_TYPE),
+        cached(cache, b"said", media_type=RESPONSE_TYPE),
     )
     asked = [(blob, "reg.test"), (blob, "REG.test:443"), (blob, "other.test"), (response, "reg.test")]
     assert [records.report(key, SCOPE, host).is_from_host for key, host in asked] == [True, True, False, False]

@@ -2,21 +2,8 @@
 
 import pytest
 
-from app.consent.rule import (
-    BEFORE_RECORDS,
-    GRANTS_MAX,
-    PUBLIC,
-    Reach,
-    Record,
-    Report,
-    Standing,
-    Verdict,
-    is_refused,
-    mark_of,
-    opened_in,
-    reach_of,
-    without_upstream,
-)
+from app.consent.formats import BEFORE_RECORDS, GRANTS_MAX, PUBLIC, Reach, Record, Report, mark_of, opened_in
+from app.consent.rule import Standing, Verdict, is_refused, reach_of, without_upstream
 from app.content.key import ContentKey
 from app.content.names import Name
 from app.errors import ContentUnknown, PeerdError, SourceLied, UpstreamRefused

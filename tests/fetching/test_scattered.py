@@ -10,7 +10,8 @@ from pathlib import Path
 import pytest
 
 from app.cache.hashing import checksum_of
-from app.cache.parts import PART_BYTES, PARTS_MAX, STREAK_BYTES_MAX, ReadOrder, parse_parts
+from app.cache.layout import PART_BYTES
+from app.cache.parts import PARTS_MAX, STREAK_BYTES_MAX, ReadOrder, parse_parts
 from app.content.byte_range import ByteRange
 from app.content.digest import Digest
 from app.content.source import Content, NodeOffer, Sink, SourceKind

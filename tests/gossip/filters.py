@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from peerd_gossip.filters.bloom import Bloom, probes
+from peerd_gossip.filters.bloom import Bloom
+from peerd_gossip.formats import probes
 
 
 def may_hold(bloom: Bloom, key: int) -> bool:

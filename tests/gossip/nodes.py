@@ -19,7 +19,7 @@ from peerd_gossip import (
     StaticMembership,
     TlsFiles,
 )
-from peerd_gossip.member import MemberId
+from peerd_gossip.formats import MemberId
 from peerd_gossip.membership.static import StaticTiming
 from peerd_gossip.replication.messages import (
     Greeting,

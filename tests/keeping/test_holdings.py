@@ -15,7 +15,8 @@ from app.concurrency.tasks import Tasks
 from app.content.key import ContentKey
 from app.errors import ContentError
 from app.keeping import holdings
-from app.keeping.holdings import Holding, Holdings
+from app.keeping.formats import Holding
+from app.keeping.holdings import Holdings
 from tests.content.core import CHUNK, running_core
 from tests.support.waiting import until
 

@@ -15,8 +15,8 @@ from app.concurrency.tasks import Tasks
 from app.errors import ContentError
 from app.keeping.entries import ListEntry, parse_list
 from app.keeping.facts import SETTLE_SECONDS
+from app.keeping.formats import Holding
 from app.keeping.goal import Goal, Progress
-from app.keeping.holdings import Holding
 from app.keeping.keeper import Keeper
 from app.keeping.kept_list import KeptList
 from app.keeping.placement import FAILING_MAX

@@ -28,11 +28,11 @@ from app.content.key import ContentKey
 from app.content.reference import ImageReference
 from app.content.source import Content, SourceKind, Stat
 from app.errors import ContentUnknown, PeerdError, Unobtainable
-from app.keeping import own_pulls, turns, unpacking
+from app.keeping import formats, turns, unpacking
 from app.keeping.facts import Facts
+from app.keeping.formats import has_received
 from app.keeping.goal import Goal, Unsuitable
 from app.keeping.image_copy import Copies
-from app.keeping.own_pulls import has_received
 from app.keeping.unpacking import Unpacker
 from app.reading.library import Found
 from app.settings import load_settings
@@ -262,7 +262,7 @@ async def test_prepared_layers_are_flushed_only_if_pulled_ones_are(
 async def test_only_bytes_that_the_pull_has_received_are_requested(
     containerd: Containerd, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(own_pulls, "STEP_BYTES_MIN", 8000)
+    monkeypatch.setattr(formats, "STEP_BYTES_MIN", 8000)
     containerd.start()
     async with running(containerd, tmp_path) as node:
         image = build_image()

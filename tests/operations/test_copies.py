@@ -13,16 +13,8 @@ from app.content.digest import Digest
 from app.content.key import ContentKey
 from app.content.location import BlobInRegistry, FileAtUrl, Location
 from app.content.source import Content, Stat
-from app.observability.copies import (
-    CONTENTS_MAX,
-    NAME_LENGTH_MAX,
-    PIECES_MAX,
-    Copies,
-    combined,
-    images_in,
-    name_of,
-    piece_size,
-)
+from app.observability.copies import CONTENTS_MAX, NAME_LENGTH_MAX, Copies, combined, images_in, name_of
+from app.observability.formats import PIECES_MAX, piece_size
 from tests.support.clock import Clock
 
 KIB, MIB = 1 << 10, 1 << 20

@@ -16,7 +16,8 @@ from app.calls.nodes import NODES_AT_ONCE, UnknownToNode
 from app.cli.texts import name_text
 from app.errors import SourceUnavailable
 from app.observability import labels as labels_module
-from app.observability.labels import NAME_LENGTH_MAX, Label, Labels
+from app.observability.formats import Label
+from app.observability.labels import NAME_LENGTH_MAX, Labels
 from app.operations.items import CLUSTER_ITEMS_MAX, ClusterItems, Items
 from tests.operations.other_nodes import FakeOtherNodes
 from tests.support.virtual_time import in_virtual_time

@@ -9,7 +9,8 @@ import pytest
 from app.calls.documents import COUNT_MAX, Load
 from app.concurrency.tasks import Tasks
 from app.errors import SourceUnavailable
-from app.observability.copies import CONTENTS_REPORTED_MAX, NAME_LENGTH_MAX, PIECES_MAX, Received
+from app.observability.copies import CONTENTS_REPORTED_MAX, NAME_LENGTH_MAX, Received
+from app.observability.formats import PIECES_MAX
 from app.operations import loads
 from app.operations.loads import Loads
 from app.swarm.protocol import DOCUMENT_SIZE_MAX

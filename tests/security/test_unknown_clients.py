@@ -8,9 +8,9 @@ import grpc
 import pytest
 from cryptography.hazmat.primitives.serialization import Encoding
 
+from peerd_gossip.formats import GREET
 from peerd_gossip.member import Member
 from peerd_gossip.replication.messages import Greeting, encode_greeting
-from peerd_gossip.transport.grpc_transport import GREET
 from tests.security.certificates import (
     LATER,
     LONG_AGO,

@@ -15,6 +15,7 @@ from app.cache.layout import Meta
 from app.cache.small import store
 from app.calls import delegate
 from app.calls.delegate import NameDelegate, NameRoutes
+from app.calls.documents import NameQuestion, location_fields
 from app.calls.table import RESOLVE_PATH
 from app.concurrency.threads import Threads
 from app.consent.access import Access
@@ -130,7 +131,7 @@ async def test_the_manifest_comes_with_the_resolution(
     async def call(_member: Member, path: str, read: Callable[[bytes], object], question: bytes, **_: bool) -> object:
         if path != RESOLVE_PATH:
             raise SourceUnavailable("the manifest's home is dead")
-        return read(await routes._resolve(delegate._Question.model_validate_json(question)))
+        return read(await routes._resolve(NameQuestion.model_validate_json(question)))
 
     names = NameDelegate(lambda: Roster(ORDER[7], MEMBERS), Mock(call=call, delays=Delays(float)))
     assert await names.resolve(NAME, TAG) == Resolution(size, digest)
@@ -220,7 +221,7 @@ async def test_manifests_that_only_other_nodes_read_stay_in_the_cache(tmp_path: 
         routes = NameRoutes(
             library, cast("RealManifests", Manifests()), (), cast("Access", None), cast("NameDelegate", None)
         )
-        question = delegate._Question(registry="reg.test", repository="team/app", reference="v1", hops=0)
+        question = NameQuestion(registry="reg.test", repository="team/app", reference="v1", hops=0)
         assert await routes._manifest(question) == b"type\n" + data
         cache.evictor.quota = 5000
         cache.make_room(0)
@@ -240,14 +241,14 @@ async def test_manifests_that_only_other_nodes_read_stay_in_the_cache(tmp_path: 
     ids=str,
 )
 def test_a_location_survives_encoding(location: Requested | HubRequest) -> None:
-    fields = delegate._write(location)
-    decoded = delegate._Question.model_validate_json(json.dumps({**fields, "hops": 1, "newer": 1})).location()
+    fields = location_fields(location)
+    decoded = NameQuestion.model_validate_json(json.dumps({**fields, "hops": 1, "newer": 1})).location()
     assert decoded == location
-    assert delegate._write(decoded) == fields
+    assert location_fields(decoded) == fields
 
 
 def test_older_nodes_send_a_file_as_url() -> None:
-    question = delegate._Question.model_validate_json('{"url": "https://files.test/a", "hops": 0}')
+    question = NameQuestion.model_validate_json('{"url": "https://files.test/a", "hops": 0}')
     assert question.location() == FileAtUrl("https://files.test/a")
 
 
@@ -256,7 +257,7 @@ def test_older_nodes_send_a_file_as_url() -> None:
 )
 def test_an_invalid_question_is_refused(text: str) -> None:
     with pytest.raises(ValueError, match=r"validation error|incomplete"):
-        delegate._Question.model_validate_json(text).location()
+        NameQuestion.model_validate_json(text).location()
 
 
 @pytest.mark.parametrize(("usual_delay", "waited"), [(0, 4), (0.2, 6), (2, 8)])

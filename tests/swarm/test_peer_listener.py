@@ -13,8 +13,8 @@ import pytest
 
 from app.cache.entry import Entry
 from app.cache.hashing import checksum_of
-from app.cache.layout import Meta
-from app.cache.parts import PART_BYTES, Parts
+from app.cache.layout import PART_BYTES, Meta
+from app.cache.parts import Parts
 from app.cache.small import store
 from app.content.digest import Digest
 from app.content.key import ContentKey, common_name

@@ -9,7 +9,8 @@ import pytest
 from starlette.routing import Router
 
 from app.calls import table
-from app.calls.shared_schedule import KEY, SharedSchedule, schedule_route
+from app.calls.shared_schedule import SharedSchedule, schedule_route
+from app.calls.table import SCHEDULE_KEY
 from app.concurrency.tasks import Tasks
 from app.errors import SourceUnavailable
 from app.fetching.limit import Limit, OwnSchedule
@@ -35,7 +36,7 @@ class Cluster:
 
     def __init__(self, count: int, tasks: Tasks) -> None:
         self.members = Rendezvous(members(count))
-        self.order = self.members.order(KEY, zone=None, first=count)
+        self.order = self.members.order(SCHEDULE_KEY, zone=None, first=count)
         self.schedules = {member: OwnSchedule() for member in self.order}
         self.dead: set[Member] = set()
         self.older: set[Member] = set()

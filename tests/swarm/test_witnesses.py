@@ -9,7 +9,7 @@ import pytest
 
 from app.calls.delegate import NameDelegate
 from app.calls.witnesses import NodeWitnesses
-from app.consent.rule import Report
+from app.consent.formats import Report
 from app.content.key import ContentKey
 from app.errors import SourceUnavailable
 from app.observability.metrics import Metrics

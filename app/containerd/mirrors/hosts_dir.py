@@ -31,6 +31,7 @@ from dataclasses import dataclass, replace
 from enum import StrEnum
 from pathlib import Path
 
+from app.containerd.formats import MADE_BY_PEERD, NEW_FILE, NEW_FOLDER, OLD_FOLDER, Before
 from app.containerd.mirrors import hosts_toml, managed_list
 from app.containerd.mirrors.hosts_toml import HostsTomlRefused, Mirror
 from app.containerd.mirrors.lookup import (
@@ -47,21 +48,8 @@ from app.containerd.mirrors.lookup import (
 )
 from app.errors import PeerdError
 
-_TEMPORARY = ".hosts.toml.peerd-new"
-_NEW_FOLDER = ".peerd-new"
-_OLD_FOLDER = ".peerd-old"
-_MADE_BY_PEERD = ".made-by-peerd"
-
 _FOLDER_MODE = 0o755
 _FILE_MODE = 0o644
-
-
-class Before(StrEnum):
-    """Whether a file, only a folder, or neither existed before peerd. The value is the name of the record's file."""
-
-    FILE = "hosts.toml.before-peerd"
-    NO_FILE = "hosts.toml.none-before-peerd"
-    NO_FOLDER = "hosts.toml.no-folder-before-peerd"
 
 
 class Outcome(StrEnum):
@@ -128,7 +116,7 @@ class HostsDir:
         with self._reporting(registry.text):
             if not self.path.exists():
                 self.path.mkdir(_FOLDER_MODE, parents=True)
-                _write(self.path / _MADE_BY_PEERD, "")
+                _write(self.path / MADE_BY_PEERD, "")
             with self._locked():
                 if only is not None and not only(registry):
                     return Outcome.NOT_INSTALLED
@@ -154,8 +142,8 @@ class HostsDir:
             outcome = self._restore(folder) if folder is not None else Outcome.NOT_INSTALLED
             if not self.installed_folders():
                 unlink_joined_paths(self.path)
-            if [entry.name for entry in self.path.iterdir()] == [_MADE_BY_PEERD]:
-                (self.path / _MADE_BY_PEERD).unlink()
+            if [entry.name for entry in self.path.iterdir()] == [MADE_BY_PEERD]:
+                (self.path / MADE_BY_PEERD).unlink()
                 self.path.rmdir()
             return outcome
 
@@ -204,7 +192,7 @@ class HostsDir:
     def _install_folder(self, registry: RegistryName, mirror: Mirror) -> Outcome:
         """Create a folder and its files in one step, because an empty one would hide `_default` from containerd."""
         hidden = self._hidden_settings(registry)
-        new = self.path / _NEW_FOLDER
+        new = self.path / NEW_FOLDER
         new.mkdir(_FOLDER_MODE)
         _write(new / Before.NO_FOLDER, hidden.text)
         _write(new / FILE, hosts_toml.install(hidden.text, replace(mirror, ca=hidden.ca, client=hidden.client)))
@@ -256,7 +244,7 @@ class HostsDir:
             return Outcome.BLOCK_REMOVED if is_marked else Outcome.LEFT
         if record is Before.NO_FOLDER and {entry.name for entry in folder.iterdir()} <= {FILE, record}:
             # The folder itself, not an administrator's link to it. A folder with additional files stays.
-            folder.resolve().rename(self.path / _OLD_FOLDER)
+            folder.resolve().rename(self.path / OLD_FOLDER)
             _sync(self.path)
             self._remove_leftovers(None)
             return Outcome.RESTORED
@@ -270,9 +258,9 @@ class HostsDir:
 
     def _remove_leftovers(self, folder: Path | None) -> None:
         """Remove temporary files that a crash left behind. containerd never reads them."""
-        if folder is not None and (folder / _TEMPORARY).exists():  # On a read-only disk, unlink(2) fails for any name.
-            (folder / _TEMPORARY).unlink()
-        for name in (_NEW_FOLDER, _OLD_FOLDER):
+        if folder is not None and (folder / NEW_FILE).exists():  # On a read-only disk, unlink(2) fails for any name.
+            (folder / NEW_FILE).unlink()
+        for name in (NEW_FOLDER, OLD_FOLDER):
             if (self.path / name).exists():
                 shutil.rmtree(self.path / name)
 
@@ -422,7 +410,7 @@ def _read(file: Path) -> str:
 
 def _write(file: Path, text: str, *, like: Path | None = None) -> None:
     """Replace a file atomically, with the mode and owner of `like`. It is on disk when this returns."""
-    temporary = file.with_name(_TEMPORARY)
+    temporary = file.with_name(NEW_FILE)
     with temporary.open("wb") as opened:
         opened.write(text.encode())
         if like is not None:

@@ -48,6 +48,7 @@ from urllib.parse import urlsplit
 import tomlkit
 from tomlkit.exceptions import TOMLKitError
 
+from app.containerd.formats import BLOCK_BEGIN, BLOCK_END, NO_LINE_END
 from app.errors import PeerdError
 
 DIAL_TIMEOUT = "15s"
@@ -68,11 +69,6 @@ _SERVER_KEYS = ("ca", "client", "skip_verify", "override_path", "dial_timeout", 
 
 _SKIP_VERIFY = "skip_verify", True
 
-_BEGIN = (
-    '# peerd begins: written by "peerd hosts install", taken out by "peerd hosts restore"; changes in here are lost.\n'
-)
-_NO_LINE_END = "# The line above had no end; this one goes with the rest.\n"
-_END = "# peerd ends.\n"
 
 # Some Windows editors write it first. containerd 1 skips it, but 2 ignores such a file. So peerd's files have none.
 _BYTE_ORDER_MARK = "\ufeff"
@@ -83,9 +79,9 @@ def _line_pattern(comment: str) -> re.Pattern[str]:
     return re.compile(rf"^[ \t]*{re.escape(comment.rstrip())}[ \t]*\r?(?:\n|\Z)", re.MULTILINE)
 
 
-_BEGIN_LINE = _line_pattern(_BEGIN)
-_NO_LINE_END_LINE = _line_pattern(_NO_LINE_END)
-_END_LINE = _line_pattern(_END)
+_BEGIN_LINE = _line_pattern(BLOCK_BEGIN)
+_NO_LINE_END_LINE = _line_pattern(NO_LINE_END)
+_END_LINE = _line_pattern(BLOCK_END)
 _LINE_END = re.compile(r"\r?\n\Z")
 _HEADER = re.compile(r"^[ \t]*\[", re.MULTILINE)
 
@@ -268,8 +264,8 @@ def _find_block(text: str) -> tuple[re.Match[str], re.Match[str]] | None:
 def _with_block(text: str, root: dict[str, Any], hosts: dict[str, Any]) -> str:
     """`text`, followed by a block with these keys outside of all tables, and these hosts."""
     document = {**root, "host": hosts}
-    begin = _BEGIN if text == "" or text.endswith("\n") else f"\n{_BEGIN}{_NO_LINE_END}"
-    return f"{text}{begin}{tomlkit.dumps(document)}\n{_END}"
+    begin = BLOCK_BEGIN if text == "" or text.endswith("\n") else f"\n{BLOCK_BEGIN}{NO_LINE_END}"
+    return f"{text}{begin}{tomlkit.dumps(document)}\n{BLOCK_END}"
 
 
 def _additions(mirror: Mirror, settings: dict[str, Any]) -> tuple[dict[str, Any], dict[str, Any], dict[str, Any]]:

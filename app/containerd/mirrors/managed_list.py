@@ -11,10 +11,9 @@ import os
 from collections.abc import Iterable
 from pathlib import Path
 
+from app.containerd.formats import MANAGED_LIST, NEW_MANAGED_LIST
 from app.containerd.mirrors.lookup import RegistryName
 
-_FILE = ".kept-by-peerd"
-_TEMPORARY = ".kept-by-peerd.new"
 _BYTES_MAX = 1 << 20
 
 
@@ -22,8 +21,8 @@ class ManagedList:
     """A node's own list, from its creation to `close`."""
 
     def __init__(self, folder: Path, registries: Iterable[RegistryName]) -> None:
-        self._file = folder / _FILE
-        temporary = folder / _TEMPORARY
+        self._file = folder / MANAGED_LIST
+        temporary = folder / NEW_MANAGED_LIST
         temporary.write_text(_encoded(registries))
         self._descriptor = os.open(temporary, os.O_RDONLY | os.O_CLOEXEC)
         temporary.rename(self._file)
@@ -58,7 +57,7 @@ class ManagedList:
 
 def registries(folder: Path) -> list[RegistryName]:
     """The registries that a node keeps in `folder`."""
-    file = folder / _FILE
+    file = folder / MANAGED_LIST
     return _decoded(file.read_bytes()) if file.exists() else []
 
 
@@ -68,11 +67,11 @@ def release(folder: Path, names: Iterable[str]) -> None:
     remaining = [registry for registry in before if not set(registry.folders) & set(names)]
     if remaining == before:
         return
-    with (folder / _FILE).open("r+b") as file:  # In place, because the node has this file open.
+    with (folder / MANAGED_LIST).open("r+b") as file:  # In place, because the node has this file open.
         file.truncate()
         file.write(_encoded(remaining).encode())
     if not remaining:
-        (folder / _FILE).unlink()
+        (folder / MANAGED_LIST).unlink()
 
 
 def _encoded(registries: Iterable[RegistryName]) -> str:

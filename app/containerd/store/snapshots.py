@@ -18,6 +18,7 @@ import grpc
 import grpc.aio
 
 from app.containerd._pb import content_pb2, cri_pb2, descriptor_pb2, diff_pb2, events_pb2, leases_pb2, snapshots_pb2
+from app.containerd.formats import OWNER_LABEL
 from app.containerd.rpc import stub
 from app.containerd.store.api import AlreadyExists, ContainerdApi, NotFound
 from app.content.digest import Digest
@@ -39,8 +40,6 @@ BUSY_SECONDS = 1.0
 
 WRITES_AHEAD = 4
 """containerd answers each piece of a blob. This many are sent before the first answer is read, so both sides work."""
-
-_OWNER_LABEL = "peerd/node"
 
 
 @dataclass(frozen=True, slots=True)
@@ -120,7 +119,7 @@ class Snapshots(ContainerdApi):
         """Create a lease that expires, and return its ID. It holds these layers, also those that are unpacked later."""
         lease = f"peerd-{secrets.token_hex(8)}"
         expiry = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(time.time() + seconds))
-        labels = {"containerd.io/gc.expire": expiry, _OWNER_LABEL: owner}
+        labels = {"containerd.io/gc.expire": expiry, OWNER_LABEL: owner}
         await self._call(leases_pb2, "Leases", "Create", leases_pb2.CreateRequest(id=lease, labels=labels))
         for layer in layers:
             for kind, name in (("content", layer.blob.digest), (f"snapshots/{SNAPSHOTTER}", layer.chain_id)):
@@ -131,8 +130,8 @@ class Snapshots(ContainerdApi):
     async def leases(self, owner: str | None) -> list[str]:
         """The IDs of the leases of one node, or of all nodes."""
         response = await self._call(leases_pb2, "Leases", "List", leases_pb2.ListRequest())
-        own = (one for one in response.leases if _OWNER_LABEL in one.labels)
-        return [one.id for one in own if owner in (None, one.labels[_OWNER_LABEL])]
+        own = (one for one in response.leases if OWNER_LABEL in one.labels)
+        return [one.id for one in own if owner in (None, one.labels[OWNER_LABEL])]
 
     async def release(self, lease: str, *, collects: bool = True) -> None:
         """Delete a lease. `collects`: make containerd delete what nothing else needs now, and wait for that."""

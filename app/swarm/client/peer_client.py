@@ -201,7 +201,7 @@ class PeerClient:
         body = None
         if request.without is not None:
             lease = {"without": sorted(request.without), "chunk": request.block_of, "until": request.lease_until}
-            path = f"{path}/lease"
+            path = f"{path}/{protocol.LEASE}"
             body = json.dumps(lease).encode()
         with self._answer(request.member, path, headers, body, SILENCE_SECONDS, asker=lane) as response:
             run = _run_in(response, chunk, span)
@@ -288,7 +288,7 @@ def _connect(member: Member, tls: ssl.SSLContext | None, delays: Delays, seconds
         if (late := took - seconds) > CONNECT_SECONDS_MAX:
             delays.add(late)
     if tls is not None:
-        connection.start_tls(tls, f"{member.name}.peerd")
+        connection.start_tls(tls, f"{member.name}{protocol.CERTIFICATE_SUFFIX}")
     return connection
 
 

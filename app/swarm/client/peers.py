@@ -146,7 +146,9 @@ class Peers:
         for key in keys:
             # Any node with part of a blob knows its size, and most nodes that have read it have its beginning.
             texts = (advertised.whole(key), advertised.stretch(key, 0))
-            stat = await self._ask(texts, f"{protocol.content_path(key)}/stat", protocol.BlobStat.model_validate_json)
+            stat = await self._ask(
+                texts, f"{protocol.content_path(key)}/{protocol.STAT}", protocol.BlobStat.model_validate_json
+            )
             if stat is not None:
                 return Stat(stat.size, None, stat.media_type)
         return None

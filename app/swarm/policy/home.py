@@ -14,6 +14,9 @@ node's cell comes before that of its zone. A home need not know the cells: it tr
 
 A node always asks one with a higher score, even if nodes disagree about which ones are alive. Forwarded requests
 therefore end, and never return to an earlier node.
+
+Nodes of different releases must find the same homes, so the hashes and scores must not change (docs/design.md,
+Formats).
 """
 
 from collections.abc import Collection, Iterable, Iterator, Sequence

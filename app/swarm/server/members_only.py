@@ -22,7 +22,6 @@ ANNOUNCED_WITHIN_SECONDS = 1.0
 """Several times as long as gossip needs, and shorter than a node's time-out for responses."""
 
 _POLL_SECONDS = 0.05
-_SUFFIX = ".peerd"
 _NODE = protocol.NODE_HEADER.lower().encode()
 _FROM_PEER = protocol.FROM_PEER_HEADER.lower().encode()
 
@@ -45,7 +44,8 @@ class MembersOnly:
         if scope["method"] == "POST" and all(name != _FROM_PEER for name, _ in scope["headers"]):
             fault = "its POST request lacks the header that nodes send"
         elif certified is not None:
-            names = {name.removesuffix(_SUFFIX) for name in certified if name.endswith(_SUFFIX)}
+            suffix = protocol.CERTIFICATE_SUFFIX
+            names = {name.removesuffix(suffix) for name in certified if name.endswith(suffix)}
             claimed = next((value for name, value in scope["headers"] if name == _NODE), None)
             fault = await self._fault(names, None if claimed is None else claimed.decode("latin-1"))
         if fault is None:

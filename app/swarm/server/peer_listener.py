@@ -40,7 +40,6 @@ from app.swarm.routes import route
 
 log = logging.getLogger(__name__)
 
-_CONTENTS = "/contents/"
 _HEADERS = ("Range", protocol.NODE_HEADER, protocol.RUN_HEADER, protocol.WAIT_HEADER, protocol.CHUNKS_HEADER)
 
 RUN_CHUNKS_MAX = 16
@@ -105,8 +104,8 @@ class PeerListener:
         self._zone = zone
         self._routes = Router(
             routes=[
-                route("GET", "/contents/{key}/stat", self._get_stat),
-                route("GET", "/names/{identity}", self._get_name),
+                route("GET", protocol.content_route(protocol.STAT), self._get_stat),
+                route("GET", protocol.NAME_ROUTE, self._get_name),
                 *GuideRoutes(cache, self._entry, admission, threads, self._count).routes,
                 *more,
             ]
@@ -117,8 +116,11 @@ class PeerListener:
 
         Those for chunks skip the router, because they are a thousand times as frequent as others.
         """
-        key, _, what = scope["path"].removeprefix(_CONTENTS).partition("/")
-        if not scope["path"].startswith(_CONTENTS) or (scope["method"], what) not in (("GET", ""), ("POST", "lease")):
+        key, _, what = scope["path"].removeprefix(protocol.CONTENTS_PREFIX).partition("/")
+        if not scope["path"].startswith(protocol.CONTENTS_PREFIX) or (scope["method"], what) not in (
+            ("GET", ""),
+            ("POST", protocol.LEASE),
+        ):
             await self._routes(scope, receive, send)
             return
         headers = dict(reversed(scope["headers"]))  # The first header with a name counts, as everywhere.

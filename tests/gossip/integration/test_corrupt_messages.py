@@ -14,9 +14,9 @@ import pytest
 
 from peerd_gossip import Gossip, GossipConfig, Member, MemberState, StaticMembership, key_hash
 from peerd_gossip.errors import MessageRefused
+from peerd_gossip.formats import BUCKETS, EXCHANGE, GREET
 from peerd_gossip.membership.static import StaticTiming
 from peerd_gossip.replication.messages import (
-    BUCKETS,
     Answer,
     Delta,
     Digest,
@@ -32,7 +32,7 @@ from peerd_gossip.replication.messages import (
     encode_greeting,
 )
 from peerd_gossip.replication.store import image_of
-from peerd_gossip.transport.grpc_transport import EXCHANGE, GREET, REFUSALS_MAX
+from peerd_gossip.transport.grpc_transport import REFUSALS_MAX
 from tests.gossip.mutations import mutated
 from tests.support.waiting import until
 

@@ -12,10 +12,11 @@ import grpc.aio
 import pytest
 
 from peerd_gossip import Gossip, Member
+from peerd_gossip.formats import EXCHANGE, GREET
 from peerd_gossip.member import split_address
 from peerd_gossip.replication.messages import FRAME_BYTES_MAX, Greeting, Hello, encode_frame, encode_greeting
 from peerd_gossip.transport.channels import Channels
-from peerd_gossip.transport.grpc_transport import CONNECTIONS_MAX, EXCHANGE, GREET, MEMBER_CALLS_MAX
+from peerd_gossip.transport.grpc_transport import CONNECTIONS_MAX, MEMBER_CALLS_MAX
 from tests.gossip.nodes import Authority, alive, node
 from tests.support.waiting import until
 

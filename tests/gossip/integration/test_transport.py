@@ -11,7 +11,8 @@ import grpc.aio
 import pytest
 
 from peerd_gossip.errors import PeerUnavailable
-from peerd_gossip.member import Member, MemberId
+from peerd_gossip.formats import SERVICE, MemberId
+from peerd_gossip.member import Member
 from peerd_gossip.replication.messages import (
     Answer,
     Delta,
@@ -20,7 +21,7 @@ from peerd_gossip.replication.messages import (
     Stamp,
     encode_frame,
 )
-from peerd_gossip.transport.grpc_transport import QUEUE_BYTES_MAX, SERVICE
+from peerd_gossip.transport.grpc_transport import QUEUE_BYTES_MAX
 from tests.gossip.nodes import running_transport
 from tests.support.waiting import until
 

@@ -9,10 +9,10 @@ import pytest
 from hypothesis import settings
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, rule
 
-from peerd_gossip.filters.bloom import Bloom, probes
+from peerd_gossip.filters.bloom import Bloom
 from peerd_gossip.filters.index import Index
 from peerd_gossip.filters.rows import FRESH_MAX, RowTable
-from peerd_gossip.member import MemberId
+from peerd_gossip.formats import MemberId, probes
 from tests.gossip.filters import may_hold
 
 pytestmark = pytest.mark.search

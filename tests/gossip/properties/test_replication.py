@@ -13,7 +13,7 @@ from hypothesis import settings
 from hypothesis.stateful import RuleBasedStateMachine, initialize, precondition, rule
 
 from peerd_gossip.filters.index import Index
-from peerd_gossip.member import MemberId
+from peerd_gossip.formats import MemberId
 from peerd_gossip.replication.messages import Message, decode_frame, encode_frame
 from peerd_gossip.replication.replicator import Replica
 from peerd_gossip.replication.store import FilterStore

@@ -6,7 +6,8 @@ import random
 
 import pytest
 
-from peerd_gossip.filters.bloom import PROBES, SIZE_LOG2_MAX, Bloom, capacity, key_hash, probes, size_log2_for
+from peerd_gossip.filters.bloom import SIZE_LOG2_MAX, Bloom, capacity, size_log2_for
+from peerd_gossip.formats import PROBES, key_hash, probes
 from tests.gossip.filters import may_hold
 
 

@@ -10,10 +10,9 @@ import pytest
 
 from peerd_gossip._pb import gossip_pb2 as pb
 from peerd_gossip.errors import MessageRefused
-from peerd_gossip.filters.bloom import key_hash
-from peerd_gossip.member import Member, MemberId, MemberState
+from peerd_gossip.formats import BUCKETS, MemberId, key_hash
+from peerd_gossip.member import Member, MemberState
 from peerd_gossip.replication.messages import (
-    BUCKETS,
     DELTA_KEYS_MAX,
     EPOCH_MAX,
     FRAME_BYTES_MAX,

@@ -7,7 +7,7 @@ import random
 import pytest
 
 from peerd_gossip.filters.bloom import capacity
-from peerd_gossip.member import MemberId
+from peerd_gossip.formats import MemberId
 from peerd_gossip.replication.messages import DELTA_KEYS_MAX, Delta, FilterImage, Stamp
 from peerd_gossip.replication.publisher import KEYS_MAX, Publisher
 

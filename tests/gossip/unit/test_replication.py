@@ -8,11 +8,10 @@ import pytest
 
 from peerd_gossip.filters.bloom import Bloom
 from peerd_gossip.filters.index import Index
+from peerd_gossip.formats import BUCKETS, MemberId
 from peerd_gossip.limits import Limits
-from peerd_gossip.member import MemberId
 from peerd_gossip.replication import store
 from peerd_gossip.replication.messages import (
-    BUCKETS,
     EPOCH_MAX,
     Answer,
     Delta,

@@ -6,7 +6,8 @@ import dataclasses
 
 import pytest
 
-from peerd_gossip.member import Member, MembershipEvent, MemberState, join_address, member_id, split_address
+from peerd_gossip.formats import member_id
+from peerd_gossip.member import Member, MembershipEvent, MemberState, join_address, split_address
 from peerd_gossip.roster import FAILED_KEPT_S, LEFT_KEPT_S, Roster
 
 ALIVE, FAILED, LEFT = MemberState.ALIVE, MemberState.FAILED, MemberState.LEFT

@@ -24,7 +24,11 @@ FAULTS = {
     "cached-counts-as-open": _fault(
         1,
         {"damage", "consent", "outage"},
-        ("consent/rule.py", "(self.is_in_scope or is_marked)", "(self.is_in_scope or is_marked or self.is_from_host)"),
+        (
+            "consent/formats.py",
+            "(self.is_in_scope or is_marked)",
+            "(self.is_in_scope or is_marked or self.is_from_host)",
+        ),
     ),
     "refused-tag-is-ignored": _fault(
         2,

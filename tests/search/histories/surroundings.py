@@ -272,7 +272,7 @@ def small_tables() -> Iterator[None]:
         patch.dict(NameTable.__init__.__kwdefaults__, limit=6),  # One model has five.
         patch.dict(Records.__init__.__kwdefaults__, limit=3),
         patch.object(Refusals.__init__, "__defaults__", (SMALL_REFUSALS_MAX,)),
-        patch("app.consent.rule.GRANTS_MAX", SMALL_GRANTS_MAX),
+        patch("app.consent.formats.GRANTS_MAX", SMALL_GRANTS_MAX),
         patch("app.consent.ledger.GRANTS_MAX", SMALL_GRANTS_MAX),
     ):
         yield

@@ -1,0 +1,44 @@
+"""The marks that peerd leaves in containerd's folder of mirror files and in its database.
+
+They must not change (docs/design.md, Formats). A later release recognizes only by them what it must restore or
+delete. The comments for `hosts.toml` look like prose, but are matched letter by letter.
+"""
+
+from enum import StrEnum
+from typing import Final
+
+# In a `hosts.toml` (`mirrors.hosts_toml`)
+
+BLOCK_BEGIN: Final = (
+    '# peerd begins: written by "peerd hosts install", taken out by "peerd hosts restore"; changes in here are lost.\n'
+)
+NO_LINE_END: Final = "# The line above had no end; this one goes with the rest.\n"
+BLOCK_END: Final = "# peerd ends.\n"
+
+# Next to it (`mirrors.hosts_dir`, `mirrors.managed_list`)
+
+
+class Before(StrEnum):
+    """Whether a file, only a folder, or neither existed before peerd. The value is the name of the record's file."""
+
+    FILE = "hosts.toml.before-peerd"
+    NO_FILE = "hosts.toml.none-before-peerd"
+    NO_FOLDER = "hosts.toml.no-folder-before-peerd"
+
+
+MADE_BY_PEERD: Final = ".made-by-peerd"
+"""An empty file in a `<hosts-dir>` that did not exist before."""
+
+MANAGED_LIST: Final = ".kept-by-peerd"
+"""The registries whose files a running node keeps, one on each line."""
+
+NEW_MANAGED_LIST: Final = ".kept-by-peerd.new"
+NEW_FILE: Final = ".hosts.toml.peerd-new"
+NEW_FOLDER: Final = ".peerd-new"
+OLD_FOLDER: Final = ".peerd-old"
+"""Temporary names, which a crash may leave behind."""
+
+# In the database (`store.snapshots`)
+
+OWNER_LABEL: Final = "peerd/node"
+"""The label of a lease. Its value is the name of the node that created it."""

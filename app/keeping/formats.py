@@ -1,0 +1,197 @@
+"""What nodes store and tell each other about kept and prepared content. It must not change (docs/design.md, Formats).
+
+The sentences here are protocol, not prose. A node publishes their hashes, and others look up the same hashes. So if one
+letter of a sentence, an ID or the ranking differs, nodes of two releases miss each other's copies, and report no error.
+"""
+
+import hashlib
+from collections.abc import Iterable
+from dataclasses import dataclass, field, replace
+from enum import StrEnum
+from functools import cached_property, lru_cache
+from hashlib import blake2b
+from typing import Final
+
+from pydantic import TypeAdapter
+
+from app.calls.documents import GoalReason
+from app.content.digest import Digest
+from app.content.manifest_document import Platform
+from app.content.names import Name, Resolution
+from app.content.reference import FileReference, ImageReference, ModelReference, Reference, Selection, full_text
+
+# Facts in the Bloom filter
+
+KEYS_PER_FACT = 6
+
+
+def filter_keys(fact: str) -> list[str]:
+    """The keys that stand for a fact."""
+    return [f"fact:{number}:{fact}" for number in range(KEYS_PER_FACT)]
+
+
+class Statement(StrEnum):
+    """What a node says about kept content."""
+
+    GOALS = "has goals"
+    VERSIONS = "names the versions that it holds"
+    PLATFORM = "names its platform"
+    UNDECIDED = "does not know yet which entries are for it"
+    APPLIED = "has applied the list"
+    CHANGED = "has lately got other entries for the goal"
+    CANDIDATE = "is a candidate for the entry"
+    HOLDS = "holds the goal"
+    FAILS = "fails at the goal"
+    IRREPLACEABLE = "cannot get from upstream the goal"
+    DELETED = "keeps the deleted digest"
+
+    def about(self, *subject: str) -> str:
+        """The statement about an ID, about a goal in one version, or about a digest in a repository."""
+        return " ".join((self, *subject))
+
+
+def changes_of(goal_id: str, entries: Iterable[tuple[str, int | None, bool]]) -> tuple[str, str]:
+    """The facts that a node has lately got other entries for a goal, and which: ID, `copies` and `unpack` of each."""
+    return Statement.CHANGED.about(goal_id), Statement.CHANGED.about(goal_id, repr(list(entries)))
+
+
+# Facts about prepared images
+
+FOLLOWS_PULLS: Final = "follows pulls in progress"
+"""The fact that a node takes notices of pulls that have not ended. Nodes up to 0.4.0 do not."""
+
+STEP_BYTES_MIN = 16 << 20
+STEPS_MAX = 32
+"""The progress of a blob is published in steps, because each is a change of the node's filter."""
+
+
+def uses(image: ImageReference) -> str:
+    """The fact that a node's containerd has some image of this repository, for the platform of this node."""
+    return f"uses {image.registry}/{image.repository} on {Platform.here()}"
+
+
+def pulls(image: ImageReference) -> str:
+    """The fact that a node's containerd is pulling an image."""
+    return f"pulls {image.registry}/{image.repository}@{image.digest}"
+
+
+def has_pulled(image: ImageReference) -> str:
+    """The fact that a node's containerd has an image."""
+    return f"has pulled {image.registry}/{image.repository}@{image.digest}"
+
+
+def knows(image: ImageReference) -> str:
+    """The fact that a node needs no notice of an image."""
+    return f"knows {image.registry}/{image.repository}@{image.digest}"
+
+
+def needs_links(image: ImageReference) -> str:
+    """The fact that a node's containerd downloads for a pull, while the node is about to unpack this image."""
+    return f"pulling {image.digest}"
+
+
+def steps_of(size: int) -> list[int]:
+    """The positions at which the progress of a blob is published. The last is its size."""
+    step = max(STEP_BYTES_MIN, size // STEPS_MAX + 1)
+    return [*range(step, size, step), size]
+
+
+def has_received(digest: Digest, stop: int) -> str:
+    """The fact that a node has the bytes of a blob before one of its steps. They may not be verified yet."""
+    return f"has received {digest} up to {stop}"
+
+
+# IDs and the ranking
+
+
+def id_of_goal(reason: GoalReason, reference: Reference, selection: Selection) -> str:
+    """See `Goal.id`."""
+    return _short_hash(repr((reason, full_text(reference), sorted(selection.include), sorted(selection.exclude))))
+
+
+def subject_of(reference: Reference) -> str:
+    """See `Goal.subject`."""
+    match reference:
+        case ImageReference():
+            text = f"image {reference.registry}/{reference.repository}"
+        case ModelReference():
+            text = f"model {reference.hub}/{reference.repository}"
+        case FileReference():
+            text = f"url {reference.url.partition('?')[0]}"
+    return _short_hash(text)
+
+
+def alias(reference: Reference) -> str:
+    """A hash of a reference. The tag of an image does not count if it has a digest, nor does the query of a URL."""
+    if isinstance(reference, ImageReference) and reference.digest is not None:
+        reference = replace(reference, tag=None)
+    return _short_hash(str(reference).removesuffix("?…"))
+
+
+def id_of_entry(goal_id: str, selector: tuple[tuple[str, tuple[str, ...]], ...]) -> str:
+    """See `ListEntry.id`."""
+    return _short_hash(repr((goal_id, selector)))
+
+
+def id_of_list(changes: Iterable[tuple[str, str]]) -> str:
+    """The ID by which nodes compare their lists, from `changes_of` each goal."""
+    return hashlib.sha256(repr(list(changes)).encode()).hexdigest()
+
+
+def older_id_of_list(entry_ids: Iterable[str]) -> str:
+    """The ID for which release 0.3.0 waits. It lacks the numbers of copies."""
+    return hashlib.sha256(" ".join(entry_ids).encode()).hexdigest()
+
+
+@lru_cache(maxsize=256)
+def ranked(goal_id: str, names: frozenset[str]) -> tuple[str, ...]:
+    """Nodes in the order in which they are chosen for a goal."""
+    return tuple(sorted(names, key=lambda name: blake2b(f"{goal_id} {name}".encode(), digest_size=16).digest()))
+
+
+def _short_hash(text: str) -> str:
+    return hashlib.sha256(text.encode()).hexdigest()[:32]
+
+
+# The file `kept.json`
+
+
+@dataclass(frozen=True)
+class Holding:
+    """One version of a goal that was completely in the cache. It has names only as hashes, because it is stored.
+
+    Attributes:
+        version: the digest of an image, the commit of a model, or the ID of a file.
+        seen_at: when upstream last named this version, in seconds since the epoch; 0 if that is unknown.
+        parts: the sizes of its manifests, blobs, files and responses of a hub, by `Meta.content_id`.
+        keys: under which the cache has them.
+        is_private: whether it is a model that needs a token.
+        is_deleted: whether it is an image for which upstream's last answer was 404.
+        subject: `Goal.subject`; None if release 0.4.0 or an earlier one has stored it.
+        names: what leads to this version without upstream: `Resolution.to_json` by `Name.identity`.
+    """
+
+    version: str
+    seen_at: float
+    parts: dict[str, int]
+    keys: tuple[str, ...] = ()
+    is_private: bool = False
+    is_deleted: bool = False
+    subject: str | None = None
+    names: dict[str, str] = field(default_factory=dict)
+
+    @cached_property
+    def resolutions(self) -> dict[Name, Resolution]:
+        """The parsed `names`. Raises ValueError if they were damaged on disk."""
+        return {Name(identity): Resolution.from_json(text) for identity, text in self.names.items()}
+
+    @cached_property
+    def content(self) -> str:
+        """Equal for holdings that can replace each other. One version of an image has other parts on each platform."""
+        if self.version not in self.parts:  # A model. Nodes may have different responses of the hub about it.
+            return f"commit {self.version}"
+        return _short_hash(" ".join(sorted(self.parts)))
+
+
+KEPT_JSON: Final = TypeAdapter(dict[str, Holding])
+"""The holdings by goal ID."""

@@ -1,0 +1,52 @@
+"""The stored labels, and the units in which nodes report downloads. They must not change (docs/design.md, Formats)."""
+
+import hashlib
+from dataclasses import dataclass
+from typing import Literal
+
+from pydantic import BaseModel
+
+from app.content.byte_range import chunk_count
+
+PIECES_MAX = 1024
+_PIECE_SIZE_MIN = 64 << 10
+
+
+@dataclass(frozen=True, slots=True)
+class Label:
+    """A name of a manifest or a file.
+
+    Attributes:
+        name: `registry/repository:tag`, `registry/repository@digest`, a URL, or `hub://repository@commit`.
+        content: see `Meta.content_id`.
+        size: in bytes.
+        scope: of an image: the identity of its repository (`Name.of_scope`).
+    """
+
+    kind: Literal["image", "file", "model"]
+    name: str
+    content: str
+    size: int
+    scope: str | None = None
+
+    @property
+    def is_tag(self) -> bool:
+        """Whether this is an image's tag, which names only one manifest at a time."""
+        return self.kind == "image" and "@" not in self.name
+
+
+class SavedLabels(BaseModel):
+    """`labels.json`. Its labels count only with the same `--consent`, because another value may forbid them."""
+
+    consent: str
+    labels: list[Label]
+
+
+def piece_size(size: int) -> int:
+    """Return the piece size for a blob of `size` bytes: a power of two with which it has at most PIECES_MAX pieces."""
+    return max(_PIECE_SIZE_MIN, 1 << (chunk_count(size, PIECES_MAX) - 1).bit_length())
+
+
+def reported_id(content_id: str) -> str:
+    """Return the ID under which nodes report the bytes of a blob or file to each other."""
+    return hashlib.sha256(content_id.encode()).hexdigest()[:32]
