@@ -1,0 +1,198 @@
+"""What nodes store and say about consent. The literals are those of releases: see docs/design.md, Formats."""
+
+import json
+from collections.abc import AsyncIterator
+from pathlib import Path
+
+import pytest
+
+from app.consent import formats
+from app.consent.formats import Reach, Record, Report
+from app.consent.ledger import Ledger
+from app.consent.records import Records
+from app.consent.repositories import full_name
+from app.consent.rule import ANONYMOUS, Identity
+from app.consent.subject import Version
+from app.content.key import ContentKey
+from app.errors import UpstreamRefused
+from app.reading.fingerprints import Fingerprints
+from tests.consent.gates import ALICE, HOST, LAYER, SCOPE, SIZE, GatedNode, Gates, running_gates, subject
+from tests.support.trees import files_in, write_files
+
+KEY = ContentKey.of_digest(LAYER)
+IN_SCOPE = "2cc419eaa5e675d379d98992d1d50e5b"
+"""The part of a mark that stands for SCOPE."""
+
+
+@pytest.fixture
+async def gates(tmp_path: Path) -> AsyncIterator[Gates]:
+    async with running_gates(tmp_path) as gates:
+        yield gates
+
+
+def test_marks() -> None:
+    assert SCOPE.identity[:32] == IN_SCOPE
+    assert formats.PUBLIC == "public"
+    assert formats.BEFORE_RECORDS == "cached before 0.2.0"
+    assert formats.ANY_SIGNATURE == "any"
+    assert formats.node_in(SCOPE) == f"node-{IN_SCOPE}"
+    assert formats.opened_in(SCOPE) == f"open in {IN_SCOPE}"
+    assert formats.copied_in(SCOPE) == f"copied in {IN_SCOPE}"
+    assert formats.closed_mark(SCOPE) == f"closed-{IN_SCOPE}"
+    assert formats.hidden_from("grantee") == "hidden-grantee"
+
+
+def test_mark_of_each_reach() -> None:
+    assert {reach.name: formats.mark_of("grantee", reach, KEY) for reach in Reach} == {
+        "SCOPE": "grantee",
+        "CONTENT": "7fdf1825b7096e243c2a005b520f09e5",
+        "CONTENT_UNLESS_DELETED": "045954c134b7f0878689d10c6964f439",
+    }
+    assert formats.mark_of("grantee", Reach.CONTENT, None) == "36e259ee9294efb46dfdf19b6cc404e6"
+
+
+async def test_fingerprint() -> None:
+    fingerprint = await Fingerprints().of("Basic alice", "Reg.Test")
+    assert fingerprint == "7a38e4606baf4a9164e86304d619a8a5fe20245baab60c27eb5702a92fb89ad8"
+
+
+def test_grantees() -> None:
+    assert formats.grantee_in(SCOPE) == "9a9d4d72b60037ee2a4820d1143fb3f2"
+    assert formats.grantee_in(SCOPE, "fingerprint") == "e9e0b4bcb4bb644356d8d4fcdd72cbe4"
+    assert formats.grantee_in(SCOPE, None, "sig=1") == "a81591663cf78fa2e0665a90dfcd7e2b"
+
+
+@pytest.mark.parametrize("registry", ["docker.io", "index.docker.io", "registry-1.docker.io"])
+def test_scope_in_docker_hub(registry: str) -> None:
+    assert full_name(registry, "alpine") == "docker.io/library/alpine"
+
+
+def test_record_is_the_same_before_and_after_verification() -> None:
+    assert {formats.record_id(KEY), formats.record_id(ContentKey.of_unverified(LAYER, HOST))} == {
+        "2134d5dd6d1fc3bdca6e27aad4ced8c4a5d5688e9b988eacf22e8212359f644d"
+    }
+
+
+RECORD = Record(is_private=True, is_refused=True, wants_password=True, grants={"public": 4, "other": None}, scope="s")
+REPORT = Report(
+    content=RECORD,
+    scope=Record(is_private=True),
+    is_from_host=True,
+    is_in_scope=True,
+    is_in_closed_image=True,
+    is_kept=True,
+)
+SENT_REPORT = {
+    "content": {
+        "is_private": True,
+        "is_refused": True,
+        "wants_password": True,
+        "grants": {"public": 4, "other": None},
+        "scope": "s",
+    },
+    "scope": {"is_private": True},
+    "is_from_host": True,
+    "is_in_scope": True,
+    "is_in_closed_image": True,
+    "is_kept": True,
+}
+
+
+def test_report_with_all_fields() -> None:
+    assert json.loads(REPORT.model_dump_json(exclude_defaults=True)) == SENT_REPORT
+    assert Report.model_validate_json(json.dumps({**SENT_REPORT, "from_a_newer_node": 1})) == REPORT
+
+
+def test_meaning_of_missing_fields() -> None:
+    assert Report.model_validate_json("{}").model_dump() == {
+        "content": {"is_private": False, "is_refused": False, "wants_password": False, "grants": {}, "scope": None},
+        "scope": {"is_private": False, "is_refused": False, "wants_password": False, "grants": {}, "scope": None},
+        "is_from_host": False,
+        "is_in_scope": False,
+        "is_in_closed_image": False,
+        "is_kept": False,
+    }
+
+
+GRANTED = {
+    "consent/21/2134d5dd6d1fc3bdca6e27aad4ced8c4a5d5688e9b988eacf22e8212359f644d.json": (
+        b'{"is_private":true,"grants":{"dda039460172308683e8951ab40f38d9":1000}}\n"fb6ba37f"\n'
+    ),
+    "consent/2c/2cc419eaa5e675d379d98992d1d50e5b96915f23297d8bd5d6d6d94bc76fc99a.json": (
+        b'{"is_private":true,"is_refused":true,"grants":{"dda039460172308683e8951ab40f38d9":null}}\n"b62e8c72"\n'
+    ),
+    "refused/others/closed-2cc419eaa5e675d379d98992d1d50e5b": b"",
+}
+"""The files after upstream has refused an anonymous request, and given LAYER to ALICE."""
+
+REFUSALS = {
+    "SCOPE": "refused/accepted/dda039460172308683e8951ab40f38d9",
+    "CONTENT": "refused/accepted/141d08f211e84db51e61d8a6433b56bb",
+    "CONTENT_UNLESS_DELETED": "refused/accepted/66c127a523ff993966eff055650e15d6",
+}
+"""The file that each kind of refusal of ALICE adds."""
+
+
+def stored_by(node: GatedNode) -> dict[str, bytes]:
+    return files_in(node.cache.layout.root / "v2")
+
+
+async def upgraded(gates: Gates, files: dict[str, bytes]) -> GatedNode:
+    """A node that starts with these files during an outage."""
+    node = await gates.node()
+    write_files(node.cache.layout.root / "v2", files)
+    node.restart()
+    gates.begin_outage()
+    return node
+
+
+async def test_grant_is_written(gates: Gates) -> None:
+    node = await gates.node()
+    gates.registry.sizes[ALICE] = SIZE
+    assert await node.admits(LAYER, ALICE)
+    assert stored_by(node) == GRANTED
+
+
+async def test_grant_is_read(gates: Gates) -> None:
+    node = await upgraded(gates, GRANTED)
+    assert await node.admits(LAYER, ALICE)
+    assert not await node.admits(LAYER, ANONYMOUS)
+
+
+async def test_refusals_are_written(gates: Gates) -> None:
+    written = {}
+    for reach in Reach:
+        node = await gates.node()
+        ledger = Ledger(node.records, None, gates.fingerprints)
+        await ledger.record_grant(subject(LAYER, ALICE), ALICE, Version(KEY, None, SIZE))
+        before = stored_by(node)
+        await ledger.record_refusal(subject(LAYER, ALICE), ALICE, reach, KEY)
+        (written[reach.name],) = stored_by(node).keys() - before.keys()
+    assert written == REFUSALS
+
+
+@pytest.mark.parametrize("reach", Reach)
+async def test_refusal_is_read(gates: Gates, reach: Reach) -> None:
+    node = await upgraded(gates, {**GRANTED, REFUSALS[reach.name]: b""})
+    assert not await node.admits(LAYER, ALICE)
+
+
+async def test_refusals_of_the_node_itself_are_written_and_read(gates: Gates) -> None:
+    node = await gates.node()
+    own = Identity("Basic node", is_node=True)
+    ledger = Ledger(node.records, None, gates.fingerprints)
+    await ledger.record_refusal(subject(LAYER), own, Reach.SCOPE, KEY)
+    ledger.record_hidden(SCOPE)
+    ledger.record_closed(SCOPE, UpstreamRefused("refused", status=401), was_open=True)
+    marks = sorted(files_in(node.cache.layout.refusals))
+    assert marks == [
+        "accepted/closed-2cc419eaa5e675d379d98992d1d50e5b",
+        "accepted/hidden-node-2cc419eaa5e675d379d98992d1d50e5b",
+        "others/b950c9c2c4871523f9bddf6c211534d6",
+        "others/node-2cc419eaa5e675d379d98992d1d50e5b",
+    ]
+
+    restarted = await upgraded(gates, {f"refused/{mark}": b"" for mark in marks})
+    records = Records(restarted.cache, dict)
+    assert records.get(SCOPE).is_refused
+    assert Ledger(records, None, gates.fingerprints).is_node_refused(KEY, SCOPE)
