@@ -69,6 +69,7 @@ class Bypasses:
         self._count = count
         self._clock = clock
         self._errors: TTLCache[str, tuple[float, Cause]] = TTLCache(HOSTS_MAX, _ERROR_SECONDS, timer=clock)
+        self._challenged_at: LRUCache[str, float] = LRUCache(HOSTS_MAX)
         self._by_host: LRUCache[str, _Bypass] = LRUCache(HOSTS_MAX)
 
     def declined(self, registry: str, error: PeerdError) -> None:
@@ -80,6 +81,17 @@ class Bypasses:
             cause = self._error_since(registry, self._clock()) or cause
         self._errors[registry] = self._clock(), cause
 
+    def challenged(self, registry: str) -> None:
+        """Remember that containerd was asked to log in, as in every pull of a private image.
+
+        That is not an error. It explains a bypass only if containerd sends no credential, and nothing else has failed.
+        """
+        self._challenged_at[registry.lower()] = self._clock()
+
+    def got_credential(self, registry: str) -> None:
+        """Take note that containerd has answered the challenge. If upstream refuses the credential, `declined` follows."""
+        self._challenged_at.pop(registry.lower(), None)
+
     def pulled(self, pull: Pull) -> None:
         """Account for a pull that containerd has completed."""
         balance = self.supplies.settle(pull, self._clock())
@@ -88,10 +100,15 @@ class Bypasses:
             return
         if balance.bypassed:
             self._count(registry.lower(), balance.bypassed)
-            cause = causes.of_name(registry, self._hosts) or self._error_since(registry.lower(), pull.began_at)
+            cause = (
+                causes.of_name(registry, self._hosts)
+                or self._error_since(registry.lower(), pull.began_at)
+                or self._challenge_since(registry.lower(), pull.began_at)
+            )
             self.add(registry, cause, balance.bypassed)
         elif balance.supplied:
             self._errors.pop(registry.lower(), None)
+            self._challenged_at.pop(registry.lower(), None)
             self._by_host.pop(registry, None)
 
     def redirected(self, host: str, error: PeerdError, size_bytes: int) -> None:
@@ -149,6 +166,10 @@ class Bypasses:
     def _error_since(self, registry: str, began_at: float) -> Cause | None:
         at, cause = self._errors.get(registry, (0.0, None))
         return cause if at >= began_at - RESOLVING_SECONDS else None
+
+    def _challenge_since(self, registry: str, began_at: float) -> Cause | None:
+        at = self._challenged_at.get(registry)
+        return causes.REFUSED if at is not None and at >= began_at - RESOLVING_SECONDS else None
 
 
 def _finding(host: str, bypass: _Bypass, cause: Cause) -> Finding:

@@ -56,6 +56,11 @@ NO_SOURCE = Cause(
     "see the node's log, and for a slow registry raise --mirror-timeout",
 )
 
+REFUSED = Cause(
+    "the registry refuses this node, or containerd sent it no credential",
+    "give pods a pull secret, or the node a credential with --registry-auth",
+)
+
 
 def of_name(registry: str, hosts: Sequence[MirroredRegistry]) -> Cause | None:
     """The cause if `--hosts` has registries, but not this one, as an image's name spells it."""
@@ -81,8 +86,7 @@ def of_error(registry: str, error: PeerdError, hosts: Sequence[MirroredRegistry]
         why = "this node does not trust the certificate of the registry, or of a host that it refers to"
         return Cause(why, "put its CA into --upstream-ca", Severity.FAILED, LASTING_SECONDS)
     if isinstance(error, UpstreamRefused):
-        why = "the registry refuses this node, or containerd sent it no credential"
-        return Cause(why, "give pods a pull secret, or the node a credential with --registry-auth")
+        return REFUSED
     if isinstance(error, UpstreamUnresolved):
         why = "DNS gives this node no address for the registry, or for a host that it refers to"
         return Cause(why, "check the name servers that peerd uses on this node", unresolved=error.host)

@@ -87,11 +87,14 @@ def answer_error(request: Request, error: PeerdError) -> Response:
         return redirect
     answer = _answer(request, error)
     if is_mirror(request):
-        if is_containerd(request.scope["headers"]):
+        is_challenge = "WWW-Authenticate" in answer.headers
+        if is_challenge:
+            node_of(request).health.bypasses.challenged(request.query_params.get("ns", ""))
+        elif is_containerd(request.scope["headers"]):
             node_of(request).health.declined(request.query_params.get("ns", ""), error)
         # Nothing is wrong with this node or upstream: clients that do not log in at a mirror ask for private images.
         is_refused = isinstance(error, UpstreamRefused) and error.status == 401
-        is_login = "WWW-Authenticate" in answer.headers or (is_refused and "authorization" not in request.headers)
+        is_login = is_challenge or (is_refused and "authorization" not in request.headers)
         is_worth_a_line = not is_login and not isinstance(error, ContentUnknown | BadRequest | RangeNotSatisfiable)
     else:
         is_worth_a_line = answer.status_code in (429, 500, 502, 503)

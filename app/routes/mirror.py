@@ -282,6 +282,8 @@ def _image(request: Request, name: str, namespace: str | None) -> tuple[str, str
     node, headers = node_of(request), request.scope["headers"]
     if clients.is_containerd(headers):
         node.containerd_asked_at = time.time()
+        if namespace and "authorization" in request.headers:
+            node.health.bypasses.got_credential(namespace)
     settings = node.settings
     if clients.is_ollama(headers) and not namespace:
         name = references.from_ollama(name)

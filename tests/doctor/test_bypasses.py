@@ -87,9 +87,35 @@ def test_error_explains_a_bypass_but_is_none(error: PeerdError, words: str) -> N
     assert "secret" not in node.lines().replace("pull secret", "")
 
 
+def test_unanswered_challenge_explains_a_bypass() -> None:
+    node = Node()
+    node.bypasses.challenged("r.test")
+    node.pull()
+    assert causes.REFUSED.why in node.lines()
+
+
+def test_answered_challenge_explains_nothing() -> None:
+    node = Node()
+    node.bypasses.challenged("r.test")
+    node.bypasses.got_credential("r.test")
+    node.pull()
+    node.bypasses.explain({"r.test": None})
+    assert causes.UNKNOWN.why in node.lines()
+
+
+def test_challenge_does_not_hide_a_time_out() -> None:
+    node = Node()
+    node.bypasses.challenged("r.test")
+    node.bypasses.declined("r.test", Unobtainable("a time-out"))
+    node.bypasses.challenged("r.test")
+    node.pull()
+    assert causes.NO_SOURCE.why in node.lines()
+
+
 def test_error_of_an_earlier_pull_explains_nothing() -> None:
     node = Node()
     node.bypasses.declined("r.test", UpstreamRefused("log in", status=401))
+    node.bypasses.challenged("r.test")
     node.pull(supplied=100)
     node.pull()
     node.bypasses.explain({"r.test": None})
