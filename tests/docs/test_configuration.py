@@ -58,9 +58,10 @@ def test_overlaybd_uses_the_http_address() -> None:
     assert p2p == {"enable": True, "address": f"http://{CHART_ADDRESS}/blobs"}
 
 
-def test_soci_names_the_registry_in_the_path() -> None:
+def test_soci_names_the_registry_in_the_path_and_is_not_insecure() -> None:
+    """SOCI applies `insecure` of a mirror to the registry too (`isInsecureHost` in its fs/fs.go)."""
     ((registry, host),) = tomllib.loads(SOCI_TOML)["resolver"]["host"].items()
-    assert host["mirrors"] == [{"host": f"http://{CHART_ADDRESS}/v2/{registry}", "insecure": True}]
+    assert host["mirrors"] == [{"host": f"http://{CHART_ADDRESS}/v2/{registry}"}]
 
 
 def test_stargz_uses_the_same_folder_and_host_as_containerd() -> None:
