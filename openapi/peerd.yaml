@@ -2283,7 +2283,9 @@ components:
           items: { $ref: "#/components/schemas/UnknownNodes" }
         remedy:
           type: [string, "null"]
-          description: "The Helm command, or without the chart the options, with the additions of all findings; null if there are none."
+          description: >-
+            The Helm values as YAML, or without the chart the options, with the additions of all findings; null if there are none.
+            Each list is complete. peerd 0.5.0 sends a Helm command instead, which is not safe to run.
     Finding:
       type: object
       description: A problem, and what to do about it.

@@ -18,10 +18,10 @@ def show_finding(finding: Finding) -> None:
 
 
 def show_remedy(remedy: str | None) -> None:
-    """Print the remedy of a report on a separate line, so that it can be copied."""
-    if remedy is not None:
-        click.echo("\nTo apply this advice, run:" if remedy.startswith("helm ") else "\nTo apply this advice, set:")
-        click.echo(f"  {remedy}")
+    """Print the remedy of a report without indentation, so that it can be copied into a file."""
+    # A node of 0.5.0 sends a command, which may reset the image, or delete the objects of a parent chart.
+    if remedy is not None and not remedy.startswith("helm "):
+        click.echo(f"\nTo apply this advice, set:\n{remedy}")
 
 
 def show_report(report: Report, *, names_nodes: bool) -> None:

@@ -1,13 +1,14 @@
 """Words advice for the way in which peerd was installed: with the Helm chart, or without. Pure."""
 
-import json
+import math
 import re
 import shlex
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, replace
-from typing import Self
+from typing import Any, Self
 
-from app import __version__
+import yaml
+
 from app.doctor.finding import Addition, Finding
 from app.settings import Settings
 from app.settings.helm import HELM_VALUES
@@ -20,22 +21,30 @@ _LISTS = ("hosts", "upstream_allow")
 _COMMAND_OR_OPTION = re.compile(r"`[^`]*`|(?<![\w/-])--([a-z][a-z-]*)")
 
 # A pod's init container does this, because the node's own container may not write everywhere.
-_INSTALL = re.compile(r"run `peerd hosts install[^`]*`")
+_INSTALL = re.compile(r"run `peerd hosts install[^`]*` with the node's options")
 _RESTART = "restart peerd's pod on this node"
 
 
 @dataclass(frozen=True, slots=True)
 class Release:
-    """The Helm release that a node belongs to."""
+    """The Helm release that a node belongs to.
+
+    `values_path` has the keys that lead to peerd's values in those of the release: `peerd`, after the name or alias of
+    each subchart. It is empty if the chart is too old to say.
+    """
 
     name: str
     namespace: str
+    values_path: tuple[str, ...]
 
     @classmethod
     def of(cls, environ: Mapping[str, str]) -> Self | None:
         """The release that the chart names in a pod's environment; None without the chart."""
         name = environ.get("HELM_RELEASE_NAME")
-        return cls(name, environ.get("HELM_RELEASE_NAMESPACE", "default")) if name else None
+        if not name:
+            return None
+        path = environ.get("HELM_VALUES_PATH")
+        return cls(name, environ.get("HELM_RELEASE_NAMESPACE", "default"), tuple(path.split("/")) if path else ())
 
 
 def worded(finding: Finding, release: Release | None) -> Finding:
@@ -52,22 +61,57 @@ def _helm_value(found: re.Match[str]) -> str:
 
 
 def remedy(additions: Iterable[Addition], settings: Settings, release: Release | None) -> str | None:
-    """The command, or without the chart the options, that make all these additions; None if there are none.
+    """The Helm values as YAML, or without the chart the options, that make all these additions; None if there are none.
 
-    A list replaces the former one, so each is complete. The command keeps all other values. A pod cannot know where the
-    chart is, so the command takes that from `CHART`, with the manual's folder as the default.
+    It is never a command: a pod cannot know which chart the release has, or whether Flux or Argo CD owns its values.
     """
+    lists = _extended_lists(additions, settings)
+    if not lists:
+        return None
+    if release is None:
+        return _options(lists)
+    owner = "the release" if release.values_path else "peerd's own chart in the release"
+    # A comment comes first, because the commands of 0.5.0 indent only the first line.
+    return (
+        f"# Values of {owner} {release.name} (namespace {release.namespace}). Each list replaces the current one.\n"
+        "# This widens access: all clients can reach the added hosts through peerd, even at private addresses.\n"
+        + yaml.safe_dump(_values(lists, release)).rstrip()
+    )
+
+
+def remedy_on_one_line(additions: Iterable[Addition], settings: Settings, release: Release | None) -> str | None:
+    """The same without comments, for an event or a sentence."""
+    lists = _extended_lists(additions, settings)
+    if not lists:
+        return None
+    if release is None:
+        return _options(lists)
+    return yaml.safe_dump(_values(lists, release), default_flow_style=True, width=math.inf).rstrip()
+
+
+def _extended_lists(additions: Iterable[Addition], settings: Settings) -> dict[str, list[str]]:
+    """The lists that lack an item, by option. Each is complete, because a list replaces the former one."""
     wanted = set(additions)
     lists = {}
     for option in _LISTS:
         present = [str(one) for one in getattr(settings, option)]
+        if option == "hosts" and not present:
+            continue  # The finding is another node's. With `configureMirrors: false`, this one does not know the list.
         if added := sorted(one.value for one in wanted if one.option == option and one.value not in present):
             lists[option] = [*present, *added]
-    if not lists:
-        return None
-    if release is None:
-        return shlex.join(word for option, values in lists.items() for word in (option_of(option), " ".join(values)))
-    words = ["--version", __version__, "--namespace", release.namespace, "--reset-then-reuse-values"]
-    for option, values in lists.items():
-        words += ["--set-json", f"peerd.{HELM_VALUES[option]}={json.dumps(values, separators=(',', ':'))}"]
-    return f'helm upgrade {shlex.quote(release.name)} "${{CHART:-./deploy/helm}}" {shlex.join(words)}'
+    return lists
+
+
+def _options(lists: Mapping[str, list[str]]) -> str:
+    return shlex.join(word for option, items in lists.items() for word in (option_of(option), " ".join(items)))
+
+
+def _values(lists: Mapping[str, list[str]], release: Release) -> dict[str, Any]:
+    values: dict[str, Any] = {}
+    for option, items in lists.items():
+        *parents, name = (*(release.values_path or ["peerd"]), *str(HELM_VALUES[option]).split("."))
+        table = values
+        for key in parents:
+            table = table.setdefault(key, {})
+        table[name] = items
+    return values

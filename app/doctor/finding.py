@@ -33,7 +33,7 @@ class Finding:
         advice: what to do, as an imperative; None if there is nothing to do, or `seen` says it.
         lines: the exact text to write where `advice` says.
         size_bytes: how much content it is about; 0 if that is unknown or does not apply.
-        addition: the part of `advice` that a command can carry out.
+        addition: the part of `advice` that the report's remedy carries out.
     """
 
     subject: str

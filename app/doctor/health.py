@@ -25,7 +25,7 @@ from app.doctor.checks import check_certificate
 from app.doctor.finding import Finding, Severity, warning
 from app.doctor.lookups import WatchedDns
 from app.doctor.neighbours import Neighbours, fault_of, neighbours_of, why_unreachable
-from app.doctor.report import report_of
+from app.doctor.report import report_of, unmirrored_text
 from app.doctor.watch import Disk, MirroringWatch
 from app.errors import PeerdError, Unobtainable, UpstreamUnresolved
 from app.observability.metrics import Metrics
@@ -108,6 +108,10 @@ class Health:
     def of_node(self) -> models.Report:
         """The report of this node."""
         return report_of({self._settings.node_name: self._findings()}, {}, self._settings, self._release)
+
+    def unmirrored_text(self) -> str | None:
+        """The registries from which containerd has images that this node does not mirror, and the remedy."""
+        return unmirrored_text(self._store.unmirrored, self._settings, self._release)
 
     async def of_cluster(self) -> models.Report:
         """Ask all nodes now. Concurrent calls share one round."""

@@ -32,9 +32,8 @@ from app.containerd.mirrors import (
     unused_files,
 )
 from app.containerd.mirrors.lookup import DEFAULT
-from app.containerd.store.inventory import Unmirrored
-from app.doctor.finding import Finding, Severity, counted, failed, ok, size_text, warning
-from app.settings import MirroredRegistry, Settings
+from app.doctor.finding import Finding, Severity, failed, ok, warning
+from app.settings import Settings
 from app.upstream.auth.credentials import CredentialFile
 
 # The first version with `hosts.toml`.
@@ -165,13 +164,13 @@ def check_config(facts: ConfigFacts, version: str | None) -> Finding:
         return failed(
             subject,
             f"{facts.path} names {names}, and mirror files are written to {facts.mirror_folder}",
-            f"set --hosts-dir {config.config_path[0]} or leave it out, and run `peerd hosts install`",
+            f"set --hosts-dir {config.config_path[0]} or leave it out, and run `peerd hosts install` with the node's options",
         )
     if config.is_joined and not facts.is_linked:
         return failed(
             subject,
             f"containerd takes the list in config_path for the name of one folder, {joined_path(config.config_path)}, which does not exist",
-            "run `peerd hosts install`, which creates a link of that name, or "
+            "run `peerd hosts install` with the node's options, which creates a link of that name, or "
             f'set config_path = "{facts.mirror_folder}" in {facts.path} and restart containerd',
         )
     if facts.is_newer:
@@ -197,7 +196,9 @@ def _not_set(facts: ConfigFacts, config: ContainerdConfig, running: Release | No
         reader = f"containerd {version}" if version else "containerd 1.x"
         seen = f"{facts.path} has {', '.join(config.ignored)}, which {reader} ignores in a file of version {config.version}"
         if config.version < _VERSION_OF_FULL_NAMES:
-            return failed(subject, seen, "set this at the top of the file and restart containerd:", "version = 2")
+            # With a short name such as `cri` in a file of version 2, containerd does not start.
+            advice = "give all plugins in the file their full names, set this at its top, and restart containerd:"
+            return failed(subject, seen, advice, "version = 2")
     if config.drop_ins is not None:
         where_to_add = f"write this to {config.drop_ins / 'peerd.toml'} and restart containerd:"
         lines = (f"version = {config.version}", *lines)
@@ -211,7 +212,7 @@ def _section(facts: ConfigFacts, config: ContainerdConfig, running: Release | No
 def check_mirror_file(facts: MirrorFileFacts, url: str) -> Finding:
     """Whether containerd asks this node first for images of a registry."""
     subject = f"mirror of {facts.registry}"
-    advice = f"run `peerd hosts install --hosts {facts.registry}`"
+    advice = f"run `peerd hosts install --hosts {facts.registry}` with the node's options"
     if not facts.is_writable:
         folder = facts.file.parent.parent
         advice = f"let peerd write to {folder} of containerd's config_path, or set --hosts-dir, then {advice}"
@@ -244,18 +245,6 @@ def check_logins(facts: MirroringFacts) -> list[Finding]:
         )
         for host in facts.unknown_passwords
     ]
-
-
-def unmirrored_text(found: Sequence[Unmirrored], hosts: Sequence[MirroredRegistry]) -> str | None:
-    """Which pulls bypass a node, and the whole value that mirrors them too: a list replaces the chart's default."""
-    if not found:
-        return None
-    pulls = ", ".join(f"{one.registry} ({counted(one.images, 'image')}, {size_text(one.size_bytes)})" for one in found)
-    value = " ".join(dict.fromkeys([*map(str, hosts), *(one.registry.lower() for one in found)]))
-    advice = f'set peerd.hosts (without the chart: --hosts) to "{value}"'
-    if any(one.registry != one.registry.lower() for one in found):
-        advice = f"write registries in lower case in the names of images, and {advice}"
-    return f"pulls from {pulls} bypass peerd; to share them, {advice}"
 
 
 def observe_mirroring(settings: Settings, url: str | None = None) -> MirroringFacts:

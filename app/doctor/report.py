@@ -4,8 +4,9 @@ from collections.abc import Mapping, Sequence
 from dataclasses import replace
 
 from app.api import models
-from app.doctor.chart import Release, remedy
-from app.doctor.finding import Finding, Severity
+from app.containerd.store.inventory import Unmirrored
+from app.doctor.chart import Release, remedy, remedy_on_one_line
+from app.doctor.finding import Addition, Finding, Severity, counted, size_text
 from app.settings import Settings
 
 
@@ -27,3 +28,16 @@ def report_of(
         unknown=[models.UnknownNodes(why=why, nodes=nodes) for why, nodes in unknown_nodes.items()],
         remedy=remedy((one.addition for one in sizes if one.addition), settings, release),
     )
+
+
+def unmirrored_text(found: Sequence[Unmirrored], settings: Settings, release: Release | None) -> str | None:
+    """Which pulls bypass a node, and the remedy, on one line."""
+    if not found:
+        return None
+    pulls = ", ".join(f"{one.registry} ({counted(one.images, 'image')}, {size_text(one.size_bytes)})" for one in found)
+    steps = []
+    if any(one.registry != one.registry.lower() for one in found):
+        steps.append("write registries in lower case in the names of images")
+    if change := remedy_on_one_line((Addition("hosts", one.registry.lower()) for one in found), settings, release):
+        steps.append(f"let all clients reach these registries through peerd: set {change}")
+    return f"pulls from {pulls} bypass peerd; to share them, {', and '.join(steps)}"

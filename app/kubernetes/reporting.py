@@ -17,7 +17,6 @@ from pydantic import TypeAdapter, ValidationError
 
 from app.concurrency.tasks import Tasks
 from app.content.source import SourceKind
-from app.doctor.mirroring import unmirrored_text
 from app.keeping.kept_list import ReadLabels
 from app.kubernetes.events import Event, EventQueue, Unavailable, pod_of
 from app.kubernetes.lifecycle import Lifecycle, NodeState, Occurrence, is_taint_removal_due
@@ -200,7 +199,7 @@ def _server(settings: Settings, environ: Mapping[str, str]) -> "ApiServer | None
 def _facts(node: Node) -> NodeState:
     mirror_fault = node.health.mirroring.faults.first
     unmirrored = frozenset(one.registry for one in node.store.unmirrored)
-    text = unmirrored_text(node.store.unmirrored, node.settings.hosts)
+    text = node.health.unmirrored_text()
     if node.gossip is None:
         return NodeState(frozenset(), frozenset(), 0, mirror_fault, unmirrored, text)
     _, *others = node.gossip.members()

@@ -28,7 +28,6 @@ function show(report) {
   byId("findings-panel").hidden = rows.length === 0;
   renew(byId("findings"), rows, (row) => row.key, create, update);
   byId("remedy").hidden = report.remedy === null;
-  setText(byId("remedy").firstElementChild, report.remedy?.startsWith("helm ") ? "To apply this advice, run:" : "To apply this advice, set:");
   setText(byId("remedy").lastElementChild, report.remedy ?? "");
 }
 

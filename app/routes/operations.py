@@ -18,7 +18,6 @@ from app.api import models
 from app.cache.entry import Entry
 from app.calls.documents import Load
 from app.content.reference import Selection, parse_reference
-from app.doctor.mirroring import unmirrored_text
 from app.errors import TooManyJobs
 from app.observability.copies import images_in
 from app.observability.metrics import value_of
@@ -118,7 +117,7 @@ async def get_status(request: Request) -> models.Status:
             uptime_seconds=round(time.time() - node.started_at, 3),
             containerd_asked_at=datetime.fromtimestamp(asked, UTC) if asked else None,
             containerd_fault=node.health.mirroring.faults.first,
-            unmirrored=unmirrored_text(node.store.unmirrored, settings.hosts),
+            unmirrored=node.health.unmirrored_text(),
         ),
         cache=models.Cache(
             used_bytes=node.cache.used_bytes,

@@ -9,7 +9,8 @@ import pytest
 from app.containerd.store.inventory import HeldBlob, Image, ShareRule, Unmirrored, find_unmirrored
 from app.content.digest import Digest
 from app.content.manifest_document import BlobDescriptor, Platform
-from app.doctor.mirroring import unmirrored_text
+from app.doctor.chart import Release
+from app.doctor.report import unmirrored_text
 from app.settings import load_settings
 from tests.containerd.fleet import REGISTRY_NAME, running_fleet
 from tests.support.commands import completed
@@ -88,16 +89,21 @@ async def test_only_the_five_largest_are_reported() -> None:
     assert [one.registry for one in await store.unmirrored()] == [f"r{number}.test" for number in (8, 7, 6, 5, 4)]
 
 
-def test_advice_keeps_the_mirrored_registries() -> None:
-    hosts = load_settings({"hosts": "https://a.test http://b.test:5000"}, {}).hosts
-    text = unmirrored_text([Unmirrored("c.test", 2, 1)], hosts)
-    assert str(text).endswith('"a.test http://b.test:5000 c.test"')
+@pytest.mark.parametrize(
+    ("release", "remedy"),
+    [
+        (None, "--hosts 'a.test http://b.test:5000 c.test'"),
+        (Release("r", "n", ("cache", "peerd")), "{cache: {peerd: {hosts: [a.test, 'http://b.test:5000', c.test]}}}"),
+    ],
+)
+def test_advice_keeps_the_mirrored_registries(release: Release | None, remedy: str) -> None:
+    settings = load_settings({"hosts": "https://a.test http://b.test:5000"}, {})
+    assert str(unmirrored_text([Unmirrored("c.test", 2, 1)], settings, release)).endswith(f"set {remedy}")
 
 
 def test_advice_for_capitals_is_lower_case() -> None:
-    text = str(unmirrored_text([Unmirrored("A.test", 2, 1)], load_settings({"hosts": "a.test"}, {}).hosts))
-    assert "in lower case" in text
-    assert text.endswith('"a.test"')
+    text = unmirrored_text([Unmirrored("A.test", 2, 1)], load_settings({"hosts": "a.test"}, {}), None)
+    assert str(text).endswith("write registries in lower case in the names of images")
 
 
 @pytest.mark.system

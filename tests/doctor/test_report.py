@@ -1,11 +1,11 @@
 """The findings of several nodes in one report, its remedy, and nodes that cannot reach each other."""
 
-import json
-import subprocess
 from dataclasses import replace
 
 import pytest
+import yaml
 
+from app.cli.findings import show_remedy
 from app.doctor.chart import Release, remedy, worded
 from app.doctor.finding import Addition, Finding, Severity, failed, warning
 from app.doctor.neighbours import FAILURES_MIN, Neighbours, neighbours_of
@@ -13,7 +13,7 @@ from app.doctor.report import report_of
 from app.settings import load_settings
 
 SETTINGS = load_settings({"hosts": "docker.io http://plain.test:5000", "upstream_allow": "*.example"}, {})
-RELEASE = Release("cache", "tools")
+RELEASE = Release("cache", "tools", ("peerd",))
 
 
 def unmirrored(registry: str) -> Finding:
@@ -37,17 +37,28 @@ def test_no_remedy_for_what_is_set_or_is_no_list() -> None:
     assert remedy([Addition("hosts", "docker.io"), Addition("cache_dir", "/")], SETTINGS, RELEASE) is None
 
 
-def test_helm_command_keeps_other_values_and_passes_a_shell_unchanged() -> None:
-    odd = "a'$(echo)\",b"
-    command = remedy([Addition("hosts", "[fd00::1]:5000"), Addition("upstream_allow", odd)], SETTINGS, RELEASE)
-    script = f'helm() {{ printf "%s\\n" "$@"; }}; {command}'
-    words = subprocess.run(["/bin/sh", "-c", script], env={}, capture_output=True, text=True, check=True).stdout.split()
-    assert words[:3] == ["upgrade", "cache", "./deploy/helm"]
-    assert words[5:8] == ["--namespace", "tools", "--reset-then-reuse-values"]
-    assert {name: json.loads(value) for name, _, value in (word.partition("=") for word in words[9::2])} == {
-        "peerd.hosts": ["docker.io", "http://plain.test:5000", "[fd00::1]:5000"],
-        "peerd.upstream.allow": ["*.example", odd],
-    }
+def test_node_that_does_not_know_the_mirrored_registries_does_not_replace_them() -> None:
+    assert remedy([Addition("hosts", "x.test")], load_settings({}, {}), RELEASE) is None
+
+
+def test_values_keep_the_present_items_and_say_that_they_widen_access() -> None:
+    odd = "*a'#:{\",b"
+    text = str(remedy([Addition("hosts", "[fd00::1]:5000"), Addition("upstream_allow", odd)], SETTINGS, RELEASE))
+    hosts = ["docker.io", "http://plain.test:5000", "[fd00::1]:5000"]
+    assert yaml.safe_load(text) == {"peerd": {"hosts": hosts, "upstream": {"allow": ["*.example", odd]}}}
+    assert "widens access" in text
+    assert yaml.safe_load(f"  {text}") == yaml.safe_load(text), "as the commands of 0.5.0 print it"
+
+
+def test_values_under_an_older_chart_are_those_of_peerds_own_chart() -> None:
+    text = str(remedy([Addition("hosts", "x.test")], SETTINGS, Release.of({"HELM_RELEASE_NAME": "platform"})))
+    assert text.startswith("# Values of peerd's own chart in the release platform ")
+    assert list(yaml.safe_load(text)["peerd"]) == ["hosts"]
+
+
+def test_command_of_an_older_node_is_not_shown(capsys: pytest.CaptureFixture[str]) -> None:
+    show_remedy('helm upgrade platform "${CHART:-./deploy/helm}" --version 0.5.0 --reset-then-reuse-values')
+    assert capsys.readouterr().out == ""
 
 
 def test_advice_names_helm_values_under_the_chart_except_in_commands() -> None:

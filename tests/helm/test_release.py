@@ -89,9 +89,8 @@ def check_install(cluster: Cluster) -> None:
         f"{NODE_URL}/blobs",
         "5005 and 5002 (TCP), 5003 (TCP and UDP)",
         "Mirrored registries: mcr.microsoft.com ghcr.io docker.io",
-        "--reset-then-reuse-values --set-json 'peerd.hosts=[",
+        "  - https://public.ecr.aws\n  - _default\n",
         "port-forward daemonset/peerd 30000",
-        "helm rollback peerd",
     ):
         assert wanted in notes
     assert "DISK PRESSURE" not in notes

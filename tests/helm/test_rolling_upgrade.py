@@ -72,7 +72,7 @@ def test_reused_values_keep_their_meaning(tmp_path: Path, released: Path) -> Non
     after = template(chart, "--set", "peerd.uninstall.restoreHosts=always")  # The hooks of a real upgrade.
     # An empty list of kept content is always mounted, so that the first entry needs no restart.
     added = {"PEERD_KEEP_FILE": "/run/peerd/keep/keep.yaml"}
-    added |= {"HELM_RELEASE_NAME": "peerd", "HELM_RELEASE_NAMESPACE": "default"}  # For the commands in findings.
+    added |= {"HELM_RELEASE_NAME": "peerd", "HELM_RELEASE_NAMESPACE": "default", "HELM_VALUES_PATH": "peerd"}
     assert environment(after) == environment(before) | added
     assert peerd_of(after)["spec"]["updateStrategy"] == peerd_of(before)["spec"]["updateStrategy"]
     assert sorted(one["kind"] for one in after) == sorted(["ConfigMap", *(one["kind"] for one in before)])

@@ -22,6 +22,21 @@
 {{- end -}}
 {{- end }}
 
+{{/*
+The keys that lead to `peerd` in the values of the release, separated by slashes. Helm names a subchart by its alias in the path of
+its templates: PARENT/charts/ALIAS/templates.
+*/}}
+{{- define "peerd.valuesPath" -}}
+{{- range chunk 2 (splitList "/" .Template.BasePath) | rest }}{{ first . }}/{{ end }}peerd
+{{- end }}
+
+{{/* Advice for the notes: these `values` below `peerd`, as YAML for the values of the release. `root` is the chart's context. */}}
+{{- define "peerd.advice" -}}
+{{- $values := .values -}}
+{{- range include "peerd.valuesPath" .root | splitList "/" | reverse }}{{ $values = dict . $values }}{{ end -}}
+{{ toYaml $values }}
+{{- end }}
+
 {{/* The key of the startup taint; empty if there is none. */}}
 {{- define "peerd.startupTaint" -}}
 {{ (.Values.peerd.startupTaint | default dict).key | default "" }}
@@ -384,9 +399,9 @@ Empty ones are omitted.
 {{- $_ := set $options "PEERD_HOSTS" (include "peerd.words" $p.hosts) -}}
 {{- else -}}
 {{/* --hosts would write mirror files. These two options have its other effects. */}}
-{{- $names := list $allow -}}
+{{- $names := splitList " " $allow -}}
 {{- range include "peerd.words" $p.hosts | splitList " " }}{{ if ne . "_default" }}{{ $names = append $names (regexReplaceAll "^https?://" . "" | trimSuffix "/") }}{{ end }}{{ end -}}
-{{- $allow = $names | compact | join " " -}}
+{{- $allow = $names | compact | uniq | join " " -}}
 {{- $_ := set $options "PEERD_SHARE_FILTER" (coalesce $p.containerd.shareFilter (include "peerd.shareFilter" .)) -}}
 {{- end -}}
 {{- $_ := set $options "PEERD_UPSTREAM_ALLOW" $allow -}}

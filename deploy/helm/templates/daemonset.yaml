@@ -146,11 +146,13 @@ spec:
               valueFrom:
                 fieldRef:
                   fieldPath: metadata.namespace
-            # For advice that names Helm values and commands.
+            # For advice that names Helm values.
             - name: HELM_RELEASE_NAME
               value: {{ .Release.Name | quote }}
             - name: HELM_RELEASE_NAMESPACE
               value: {{ .Release.Namespace | quote }}
+            - name: HELM_VALUES_PATH
+              value: {{ include "peerd.valuesPath" . | quote }}
             # The node for `kubectl exec … peerd status` and similar commands.
             - name: PEERD_NODE
               value: http://{{ ternary (printf "[%s]" $address) $address (contains ":" $address) }}:{{ include "peerd.port" $p.addresses.http }}
