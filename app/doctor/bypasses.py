@@ -89,7 +89,7 @@ class Bypasses:
         self._challenged_at[registry.lower()] = self._clock()
 
     def got_credential(self, registry: str) -> None:
-        """Take note that containerd has answered the challenge. If upstream refuses the credential, `declined` follows."""
+        """Forget the challenge, which containerd has answered. If the credential is refused, `declined` follows."""
         self._challenged_at.pop(registry.lower(), None)
 
     def pulled(self, pull: Pull) -> None:

@@ -9,6 +9,7 @@ from unittest.mock import patch
 from anyio.from_thread import BlockingPortal, start_blocking_portal
 
 from app.assembly import running
+from app.doctor.health import Health
 from app.main import application
 from app.server.handover import Handover, Inherited
 from app.settings import Settings
@@ -44,6 +45,10 @@ class LocalNode:
     def ask(self, target: str, *, method: str = "GET", headers: Mapping[str, str] | None = None) -> Reply:
         with Wire("127.0.0.1", self.settings.http_addr.port) as wire:
             return wire.ask(target, method=method, headers=headers)
+
+    @property
+    def health(self) -> Health:
+        return self._node.health
 
     def metric(self, name: str, **labels: str) -> float:
         """The sum of a metric over all samples with these labels."""

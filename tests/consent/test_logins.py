@@ -1,12 +1,16 @@
 """containerd's logins at the two entries of a mirror file, and what the log and `doctor` say about failed ones."""
 
 import asyncio
+import time
 from pathlib import Path
 
 import pytest
 
 from app.consent.logins import Logins, Turn
+from app.containerd.store.pulls import Pull, PulledLayer
+from app.content.digest import Digest
 from app.content.location import ManifestInRegistry
+from app.doctor import causes
 from app.doctor.mirroring import check_logins, observe_mirroring
 from app.errors import UpstreamRefused
 from app.settings.loading import load_settings
@@ -42,6 +46,25 @@ def test_containerd_is_sent_to_the_token_server_once_if_that_refuses_it(
         assert [challenge("max-stale=0"), challenge(second), challenge("max-stale=0")] == [bearer, None, bearer]
         # With a token, the password was right, so the second entry may have a try.
         assert [challenge("max-stale=0", Authorization="Bearer any"), challenge(second)] == [None, bearer]
+
+
+def test_bypass_is_blamed_on_the_login_only_if_it_is_missing_or_refused(world: World, tmp_path: Path) -> None:
+    manifest = next(target for target in image(world, "alice/app") if "/manifests/" in target)
+    world.refusal = response(401, WWW_Authenticate='Basic realm="reg.test"')
+    with local_node(tmp_path, *world.options, "--hosts", "reg.test", "--hosts-dir", str(tmp_path / "mirrors")) as node:
+
+        def is_blamed(status: int, **headers: str) -> bool:
+            assert (
+                node.ask(manifest, method="HEAD", headers={"User-Agent": "containerd/v2.2.0", **headers}).status
+                == status
+            )
+            layer = PulledLayer(Digest.of(repr(headers).encode()), 1, is_stored=True)
+            node.health.bypasses.pulled(Pull("reg.test", time.time(), (layer,)))
+            return any(causes.REFUSED.why in one.seen for one in node.health.bypasses.findings().values())
+
+        assert is_blamed(401)
+        assert not is_blamed(200, Authorization=ALICE)
+        assert is_blamed(401, Authorization="Basic d3Jvbmc6d3Jvbmc=")
 
 
 async def test_password_is_requested_at_both_entries() -> None:
