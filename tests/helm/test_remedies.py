@@ -15,6 +15,7 @@ from app.doctor.finding import Finding
 from app.doctor.report import report_of
 from app.errors import UpstreamForbidden
 from app.settings import load_settings
+from tests.helm.api_server import ADMINISTRATOR, ApiServer
 from tests.helm.chart import CHART, Document, Values, containers, environment, helm, peerd_of, serve_of, template
 
 IMAGE = f"registry.test/team/peerd:1.2.3@sha256:{'0' * 64}"
@@ -48,8 +49,9 @@ class Installation:
         chart, *arguments = self._arguments
         return template(Path(chart), *arguments)
 
-    def notes(self) -> str:
-        run = helm("install", "peerd", *self._arguments, "--dry-run=client", "--render-subchart-notes")
+    def notes(self, api: ApiServer) -> str:
+        cluster = ("--kubeconfig", api.kubeconfig(self._folder / "kubeconfig", ADMINISTRATOR))
+        run = helm("install", "peerd", *self._arguments, *cluster, "--dry-run=client", "--render-subchart-notes")
         assert run.returncode == 0, run.stderr
         return run.stdout.partition("\nNOTES:\n")[2]
 
@@ -142,17 +144,19 @@ def test_remedy_keeps_registries_that_the_chart_does_not_configure(
 
 
 @pytest.mark.parametrize("keys", [LAYOUTS["released"], LAYOUTS["alias"]], ids=["released", "alias"])
-def test_notes_advise_values_that_end_their_warnings(keys: Sequence[str], package: Path, tmp_path: Path) -> None:
+def test_notes_advise_values_that_end_their_warnings(
+    keys: Sequence[str], package: Path, api: ApiServer, tmp_path: Path
+) -> None:
     values = OWN_VALUES | {"priorityClassName": "", "addresses": {"serf": "[::]:7946"}}
     installation = Installation(tmp_path, within_parents(tmp_path, package, keys), keys, values)
     first_line = f"{[*keys, 'peerd'][0]}:\n"
-    notes = installation.notes()
+    notes = installation.notes(api)
     assert "helm upgrade" not in notes
     advice = [paragraph for paragraph in notes.split("\n\n") if paragraph.startswith(first_line)]
     assert len(advice) == 3
     for text in advice:
         installation.set(text)
-    assert f"\n{first_line}" not in installation.notes()
+    assert f"\n{first_line}" not in installation.notes(api)
     after = installation.objects()
     options = environment(after)
     assert options["PEERD_HOSTS"] == "docker.io http://plain.test:5000 _default"
