@@ -32,6 +32,9 @@ from typing import TypeVar
 
 _Error = TypeVar("_Error", bound=BaseException)
 
+NODE_CREDENTIAL_ADVICE = "give the node a credential with --registry-auth, which lets every pod pull what it opens"
+"""For `UpstreamRefused`. It widens access, and so must always say what follows."""
+
 
 class PeerdError(Exception):
     """Base of all errors that peerd raises."""

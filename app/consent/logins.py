@@ -19,7 +19,7 @@ from enum import Enum, auto
 from cachetools import TTLCache
 
 from app.content.location import BlobInRegistry, ManifestInRegistry
-from app.errors import UpstreamRefused
+from app.errors import NODE_CREDENTIAL_ADVICE, UpstreamRefused
 from app.upstream import challenges
 
 log = logging.getLogger(__name__)
@@ -104,16 +104,17 @@ class Logins:
 
 def _cause(location: BlobInRegistry | ManifestInRegistry, error: UpstreamRefused, *, awaits_token: bool) -> str:
     """Why containerd was accepted by the registry but not here, and the remedy."""
-    remedy = "give the node a credential with --registry-auth"
     if awaits_token:
         return (
             "it got no token for this node; its own log says why. It asks the token server with the TLS settings and "
-            f"the dial_timeout of peerd's entry in hosts.toml; correct these, or {remedy}"
+            f"the dial_timeout of peerd's entry in hosts.toml; correct these, or {NODE_CREDENTIAL_ADVICE}"
         )
     if error.challenge is None:
-        return f"upstream refuses this node, and offers no login that containerd could use here; {remedy}"
+        return (
+            f"upstream refuses this node, and offers no login that containerd could use here; {NODE_CREDENTIAL_ADVICE}"
+        )
     sent = "no credential" if location.authorization is None else "a credential that upstream refuses"
     return (
         f"it sends this node {sent}, as it does if the password is in its own configuration; "
-        f"give pods a pull secret, or {remedy}"
+        f"give pods a pull secret, or {NODE_CREDENTIAL_ADVICE}"
     )
