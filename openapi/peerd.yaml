@@ -1001,7 +1001,7 @@ paths:
                   - verdict: warning
                     subject: registry.example
                     seen: "downloads bypassed peerd: it is not mirrored"
-                    advice: add it to --hosts
+                    advice: add it to --hosts, which lets all clients reach it through peerd
                     lines: []
                     size_bytes: 67108864
                     addition: { option: hosts, value: registry.example }
@@ -1783,7 +1783,7 @@ components:
             errors:
               - code: UNAUTHORIZED
                 message: "upstream answers 401 for https://ghcr.io/v2/team/app/manifests/v1: it requires another credential"
-                detail: { advice: "send a credential that upstream accepts, or give the node one with --registry-auth" }
+                detail: { advice: "send a credential that upstream accepts, or give the node a credential with --registry-auth, which lets every pod pull what it opens" }
     OciDenied:
       description: The registry responded 403. Only containerd gets this response.
       headers: *oci_error_headers
@@ -1794,7 +1794,7 @@ components:
             errors:
               - code: DENIED
                 message: "upstream answers 403 for https://ghcr.io/v2/team/app/manifests/v1: it requires another credential"
-                detail: { advice: "send a credential that upstream accepts, or give the node one with --registry-auth" }
+                detail: { advice: "send a credential that upstream accepts, or give the node a credential with --registry-auth, which lets every pod pull what it opens" }
     OciUnavailable:
       description: The registry failed, is too slow or cannot be reached. Only containerd gets this response.
       headers: *oci_error_headers
@@ -1949,7 +1949,7 @@ components:
             title: Unauthorized
             status: 401
             detail: "upstream answers 401 for https://account.blob.core.windows.net/images/disk.img: it requires another credential"
-            advice: "send a credential that upstream accepts, or give the node one with --registry-auth"
+            advice: "send a credential that upstream accepts, or give the node a credential with --registry-auth, which lets every pod pull what it opens"
     HubUnauthorized:
       description: The hub responded 401.
       headers: &hub_error_headers
@@ -2002,14 +2002,14 @@ components:
                 title: Forbidden
                 status: 403
                 detail: "upstream answers 403 for https://account.blob.core.windows.net/images/disk.img: it requires another credential"
-                advice: "send a credential that upstream accepts, or give the node one with --registry-auth"
+                advice: "send a credential that upstream accepts, or give the node a credential with --registry-auth, which lets every pod pull what it opens"
             policy:
               summary: forbidden by this node's policy
               value:
                 type: about:blank
                 title: Forbidden
                 status: 403
-                detail: "10.0.0.7 is not a public address; to allow it, use --upstream-allow 10.0.0.7:443"
+                detail: "10.0.0.7 is not a public address; to let all clients reach it, add --upstream-allow 10.0.0.7:443"
     UpstreamNotFound:
       description: Upstream responded 404.
       headers: *common_headers

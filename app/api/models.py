@@ -647,7 +647,7 @@ class Report(BaseModel):
     remedy: Annotated[
         str | None,
         Field(
-            description="The Helm command, or without the chart the options, with the additions of all findings; null if there are none."
+            description="The Helm values as YAML, or without the chart the options, with the additions of all findings; null if there are none. Each list is complete. peerd 0.5.0 sends a Helm command instead, which is not safe to run."
         ),
     ]
 

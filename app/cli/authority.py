@@ -99,7 +99,7 @@ def issue(
     end = min(now + dt.timedelta(days=days), authority.certificate.not_valid_after_utc)
     if end <= now:
         raise BadRequest(
-            f"the CA's certificate expired on {end:%Y-%m-%d}; create a new CA with `peerd certs init --force`"
+            f"the CA's certificate expired on {end:%Y-%m-%d}; create a new CA with `peerd certs init`, and give all nodes new certificates"
         )
     # X.520 limits the common name to 64 characters; only the alternative names are checked.
     builder, key = _unsigned(f"{node_name}.peerd"[:64], authority.certificate.subject, now, end)

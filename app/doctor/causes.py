@@ -11,6 +11,7 @@ from app.containerd.mirrors.lookup import DEFAULT
 from app.doctor.finding import Addition, Severity
 from app.doctor.mirroring import MirrorFileFacts, MirroringFacts, check_config, check_mirror_file
 from app.errors import (
+    NODE_CREDENTIAL_ADVICE,
     PeerdError,
     UpstreamForbidden,
     UpstreamRefused,
@@ -24,6 +25,11 @@ from app.upstream.policy.addresses import is_private, is_public
 
 PASSING_SECONDS = 15 * 60.0
 LASTING_SECONDS = 24 * 3600.0
+
+# Advice that widens access says so.
+_ADD_TO_HOSTS = "add it to --hosts, which lets all clients reach it through peerd"
+_TO_ALLOWED = "to --upstream-allow, which lets all clients reach it through peerd"
+_TRUST_CA = "put its CA into --upstream-ca, which trusts that CA for all upstreams"
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,7 +64,7 @@ NO_SOURCE = Cause(
 
 REFUSED = Cause(
     "the registry refuses this node, or containerd sent it no credential",
-    "give pods a pull secret, or the node a credential with --registry-auth",
+    f"give pods a pull secret, or {NODE_CREDENTIAL_ADVICE}",
 )
 
 
@@ -69,10 +75,10 @@ def of_name(registry: str, hosts: Sequence[MirroredRegistry]) -> Cause | None:
         return None
     addition = None if registry.lower() in names else Addition("hosts", registry.lower())
     if registry == registry.lower():
-        return Cause("it is not mirrored", "add it to --hosts", seconds=LASTING_SECONDS, addition=addition)
+        return Cause("it is not mirrored", _ADD_TO_HOSTS, seconds=LASTING_SECONDS, addition=addition)
     return Cause(
         "containerd finds no mirror file for a name with capitals",
-        "write the registry in lower case in the names of images" + (", and add it to --hosts" if addition else ""),
+        "write the registry in lower case in the names of images" + (f", and {_ADD_TO_HOSTS}" if addition else ""),
         seconds=LASTING_SECONDS,
         addition=addition,
     )
@@ -84,7 +90,7 @@ def of_error(registry: str, error: PeerdError, hosts: Sequence[MirroredRegistry]
         return _forbidden(registry, hosts)
     if isinstance(error, UpstreamUntrusted):
         why = "this node does not trust the certificate of the registry, or of a host that it refers to"
-        return Cause(why, "put its CA into --upstream-ca", Severity.FAILED, LASTING_SECONDS)
+        return Cause(why, _TRUST_CA, Severity.FAILED, LASTING_SECONDS)
     if isinstance(error, UpstreamRefused):
         return REFUSED
     if isinstance(error, UpstreamUnresolved):
@@ -99,9 +105,9 @@ def of_error(registry: str, error: PeerdError, hosts: Sequence[MirroredRegistry]
 def _forbidden(registry: str, hosts: Sequence[MirroredRegistry]) -> Cause:
     if hosts and all(one.name != registry for one in hosts):
         why = f"{DEFAULT} does not allow a private address or an unlisted host"
-        return Cause(why, "add it to --hosts", Severity.FAILED, LASTING_SECONDS, Addition("hosts", registry))
+        return Cause(why, _ADD_TO_HOSTS, Severity.FAILED, LASTING_SECONDS, Addition("hosts", registry))
     why = "this node may not ask the registry, or a host that it refers to"
-    return Cause(why, "add the host that the node's log names to --upstream-allow", Severity.FAILED, LASTING_SECONDS)
+    return Cause(why, f"add the host that the node's log names {_TO_ALLOWED}", Severity.FAILED, LASTING_SECONDS)
 
 
 def of_redirect(host: str, error: PeerdError) -> Cause:
@@ -109,12 +115,10 @@ def of_redirect(host: str, error: PeerdError) -> Cause:
     if isinstance(error, UpstreamForbidden):
         why = "overlaybd reads from it directly, because this node may not ask it"
         addition = Addition("upstream_allow", host) if _may_be_a_store(host) else None
-        return Cause(
-            why, "if it has your layers, add it to --upstream-allow", Severity.FAILED, LASTING_SECONDS, addition
-        )
+        return Cause(why, f"if it has your layers, add it {_TO_ALLOWED}", Severity.FAILED, LASTING_SECONDS, addition)
     if isinstance(error, UpstreamUntrusted):
         why = "overlaybd reads from it directly, because this node does not trust its certificate"
-        return Cause(why, "put its CA into --upstream-ca", Severity.FAILED, LASTING_SECONDS)
+        return Cause(why, _TRUST_CA, Severity.FAILED, LASTING_SECONDS)
     why = "overlaybd reads from it directly, because this node cannot reach it, or gets errors from it"
     return Cause(why, "see the node's log, and check its DNS, firewall and proxy")
 
@@ -139,6 +143,6 @@ def of_configuration(facts: MirroringFacts, file: MirrorFileFacts) -> Cause | No
         is_listed = any(one.registry == file.registry for one in facts.mirrors)
         if not is_listed and file.file.parent.name != DEFAULT and file.error is None:
             why = f"containerd reads {file.file.parent} instead of {DEFAULT}"
-            return Cause(why, "add it to --hosts", Severity.FAILED, LASTING_SECONDS, Addition("hosts", file.registry))
+            return Cause(why, _ADD_TO_HOSTS, Severity.FAILED, LASTING_SECONDS, Addition("hosts", file.registry))
     why = f"{finding.subject}: {finding.seen}"
     return Cause(why, finding.advice or "", finding.verdict, LASTING_SECONDS, lines=finding.lines)

@@ -106,7 +106,7 @@ def check_endpoint(url: str) -> Finding:
         return failed(
             "mirror door",
             f"{url} is not peerd: {error.found}, and containerd asks it first",
-            "start peerd with another --http-addr and run `peerd hosts install` with it, or run `peerd hosts restore`",
+            "start peerd with another --http-addr and run `peerd hosts install` with the node's options, or run `peerd hosts restore`",
         )
     except NodeUnreachable as error:
         return failed(
@@ -259,7 +259,7 @@ def _owner(listener: ListenerFacts) -> str:
 def check_certificate(files: TlsFiles, node: str, now: dt.datetime) -> Finding:
     """Whether other nodes accept the certificate, and for how long."""
     subject = "certificate"
-    advice = f"issue a new one with `peerd certs issue --name {node}`"
+    advice = f"issue a new one for {node} and its address with `peerd certs issue`"
     try:
         certificate = read_certificates(files.cert)[0]
         authorities = read_certificates(files.ca)

@@ -22,6 +22,7 @@ from starlette.types import Message, Receive, Scope, Send
 from app.content.byte_range import ContentRange
 from app.content.location import FileAtUrl
 from app.errors import (
+    NODE_CREDENTIAL_ADVICE,
     BadRequest,
     ContentChanged,
     ContentUnknown,
@@ -63,7 +64,7 @@ _TABLE: tuple[tuple[type[PeerdError], _Row], ...] = (
     (ContentUnknown, _Row(404, "BLOB_UNKNOWN", 404, _FALLBACK)),
     (
         UpstreamRefused,
-        _Row(404, "DENIED", 403, "send a credential that upstream accepts, or give the node one with --registry-auth"),
+        _Row(404, "DENIED", 403, f"send a credential that upstream accepts, or {NODE_CREDENTIAL_ADVICE}"),
     ),
     (UpstreamForbidden, _Row(404, "DENIED", 403)),  # Its message names the option that helps, if there is one.
     (

@@ -118,7 +118,8 @@ class ListenerOptions(Options):
     )
     hub_addr: HostPort | None = _option(
         None,
-        "Additional listener with only the model hubs of --hub, for pods, which cannot reach the loopback of their node.",
+        "Additional listener with only the model hubs of --hub, for pods, which cannot reach the loopback of their node. "
+        "Every host in the networks of --hub-allow can use it, without TLS.",
     )
     hub_allow: Annotated[tuple[Network, ...], _SEVERAL] = _option(
         "10.0.0.0/8 172.16.0.0/12 192.168.0.0/16 100.64.0.0/10 fc00::/7 127.0.0.0/8 ::1",
@@ -266,13 +267,14 @@ class UpstreamOptions(Options):
     registry_auth: ExistingFile | None = _option(
         None,
         "File with credentials for upstreams: a Docker config.json or an image pull secret, read as kubelet reads it, "
-        "or containerd's config.toml. Credential helpers that it names are run. Changes apply from the next login.",
+        "or containerd's config.toml. Credential helpers that it names are run. Changes apply from the next login. "
+        "Every client of the node can pull what these credentials open.",
     )
     pull_through: bool = _option(
         True, "Fetch missing content from the registry. If off, answer 404, and containerd does it."
     )
     upstream_allow: Annotated[tuple[HostPattern, ...], _SEVERAL] = _list(
-        "Hosts with private addresses that may be requested, as patterns with or without :port, or as networks. "
+        "Hosts with private addresses that every client may request, as patterns with or without :port, or as networks. "
         "Hosts in --registry and --hosts are always allowed."
     )
     upstream_deny_unlisted: bool = _option(
@@ -470,7 +472,7 @@ def _tls_conflicts(settings: Settings) -> Iterator[str]:
     elif settings.join and not has_tls_option:
         yield (
             f"--join {settings.join[0]} needs peers, but without --tls-ca, --tls-cert and --tls-key the node runs alone: give "
-            "these (`peerd certs` creates them), or --insecure-peers if all nodes are on loopback"
+            "these (`peerd certs` creates them), or --insecure-peers if all nodes are on loopback, which lets any local process join"
         )
 
 

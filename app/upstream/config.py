@@ -106,7 +106,7 @@ class RegistryNames:
         name = normal_registry(registry)
         if self._allowed_registries is not None and name not in self._allowed_registries:
             raise UpstreamForbidden(
-                f"{name[:128]} is not one of the registries that --hosts names; to allow it, add it there",
+                f"{name[:128]} is not one of the registries that --hosts names; to let all clients reach it, add it there",
                 reason="host",
             )
         if name in self._bases:

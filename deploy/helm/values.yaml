@@ -1,4 +1,5 @@
 # Values that Azure/peerd's chart also has are named as there.
+# A list that you set replaces the default. docs/kubernetes.md#change-values says how to apply values.
 # `peerd serve --help` and docs/configuration.md describe the options named here; an empty value means the option's own default.
 
 nameOverride: ""
@@ -35,6 +36,7 @@ peerd:
   # Registries to mirror, as a list or as one text separated by spaces, with or without scheme. _default means every registry
   # without its own folder. Empty: none, and peerd restores the files that it wrote before.
   # Add your own, such as ECR, ACR or Artifact Registry (docs/registries.md): images of other registries bypass peerd.
+  # All clients can reach a listed registry through peerd, even at a private address.
   hosts:
     - https://mcr.microsoft.com
     - https://ghcr.io
@@ -78,7 +80,8 @@ peerd:
     gossip: 0.0.0.0:5002
     serf: 0.0.0.0:5003
     metrics: 0.0.0.0:5004
-    # Model hubs for pods, e.g. 0.0.0.0:5006. Empty: only pods on the host's network can use them, at `http`.
+    # Model hubs for pods, e.g. 0.0.0.0:5006, which opens them to every host in `hubAllow`, without TLS.
+    # Empty: only pods on the host's network can use them, at `http`.
     hub: ""
   # --hub-allow: networks whose clients may use `addresses.hub`. Empty: private and loopback ones.
   hubAllow: []
@@ -135,8 +138,9 @@ peerd:
     pullThrough: true
     # Secret of type kubernetes.io/dockerconfigjson, as an image pull secret is, with credentials for pulls
     # by clients that have none. Pods with a pull secret of their own need no credential here.
+    # Every pod can pull what these credentials open.
     credentialsSecret: ""
-    # --upstream-allow: patterns of hosts
+    # --upstream-allow: patterns of private hosts that all clients may reach through peerd
     allow: []
     # --upstream-deny-unlisted
     denyUnlisted: false
@@ -152,7 +156,7 @@ peerd:
     clusterLimit: ""
     # --air-gapped
     airGapped: false
-    # --consent: auto, cluster or upstream
+    # --consent: auto, cluster or upstream. With cluster, every pod can read cached private content by its digest.
     consent: auto
     # --consent-ttl
     consentTTL: ""

@@ -125,12 +125,21 @@ async def test_allowed_addresses(allow: list[str], host: str, found: list[str], 
 
 
 @pytest.mark.parametrize(
-    "address", ["127.0.0.1", "10.0.0.1", "169.254.169.254", "::1", "fd00:ec2::254", "::ffff:127.0.0.1"]
+    ("address", "is_advised"),
+    [
+        ("127.0.0.1", True),
+        ("10.0.0.1", True),
+        ("::1", True),
+        ("::ffff:127.0.0.1", True),
+        ("169.254.169.254", False),
+        ("fd00:ec2::254", False),
+    ],
 )
-async def test_name_with_private_address_is_refused_and_counted(address: str) -> None:
+async def test_name_with_private_address_is_refused_and_counted(address: str, is_advised: bool) -> None:
     guard_under_test, refused = guard(Policy(), FakeDns([address]))
-    with pytest.raises(UpstreamForbidden, match=r"--upstream-allow a\.example:443"):
+    with pytest.raises(UpstreamForbidden, match="not a public address") as refusal:
         await guard_under_test.addresses("a.example", 443)
+    assert ("to let all clients reach it, add --upstream-allow a.example:443" in str(refusal.value)) is is_advised
     assert refused == ["address"]
 
 

@@ -44,7 +44,7 @@ def registry_hosts(roots: Iterable[Path], registry: str, node: Address) -> Regis
             del hosts[-1]
         problem = (
             f"{file} gives this node a ca, client or skip_verify that another host lacks; remove it, or run "
-            f"peerd hosts install again. Until then, {_NO_LOGINS}"
+            f"peerd hosts install with this node's options. Until then, {_NO_LOGINS}"
         )
         problems = (problem,) if _trusts_too_much(text, registry, node) else ()
         return RegistryHosts((*hosts, RegistryHost() if _is_node(server, node) else server), problems)

@@ -115,16 +115,11 @@ class Policy:
         """
         if self.is_listed(host, port):
             return
-        if self.deny_unlisted:
-            raise UpstreamForbidden(
-                f"{host}:{port} is not listed; to allow it, use --upstream-allow {host}", reason="host"
-            )
         address = literal(host)
+        if self.deny_unlisted:
+            raise UpstreamForbidden(f"{host}:{port} is not listed{_advice(host, port, address)}", reason="host")
         if address is not None and not is_public(address) and not (is_referred and is_private(address)):
-            raise UpstreamForbidden(
-                f"{host} is not a public address; to allow it, use --upstream-allow {f'[{host}]' if ':' in host else host}:{port}",
-                reason="address",
-            )
+            raise UpstreamForbidden(f"{host} is not a public address{_advice(host, port, address)}", reason="address")
 
     def check_proxied_name(self, host: str, port: int) -> None:
         """Raise UpstreamForbidden for a name that cannot be public.
@@ -132,10 +127,7 @@ class Policy:
         Behind a proxy, this node cannot check the address.
         """
         if not self.is_listed(host, port) and literal(host) is None and _PRIVATE_NAME.fullmatch(host):
-            raise UpstreamForbidden(
-                f"{host} is a private host name; to allow requests to it through the proxy, use --upstream-allow {host}:{port}",
-                reason="host",
-            )
+            raise UpstreamForbidden(f"{host} is a private host name{_advice(host, port, None)}", reason="host")
 
     def allowed_addresses(
         self, host: str, port: int, addresses: Sequence[Address], *, may_be_private: bool = False
@@ -159,8 +151,7 @@ class Policy:
             allowed = tuple(address for address in addresses if is_allowed_by_name(address))
         if not allowed:
             raise UpstreamForbidden(
-                f"{host} resolves to {addresses[0]}, which is not a public address; "
-                f"to allow private addresses, use --upstream-allow {host}:{port}",
+                f"{host} resolves to {addresses[0]}, which is not a public address{_advice(host, port, addresses[0])}",
                 reason="address",
             )
         return _first_of_each_family(allowed)
@@ -284,6 +275,13 @@ class Guard:
         if proxy is not None:
             policy.check_proxied_name(url.origin.host, url.origin.port)
         return url
+
+
+def _advice(host: str, port: int, address: Address | None) -> str:
+    """The end of a refusal. Any client can cause one, so it never advises opening a metadata service."""
+    if address is not None and not is_allowed_by_name(address):
+        return ""
+    return f"; to let all clients reach it, add --upstream-allow {f'[{host}]' if ':' in host else host}:{port}"
 
 
 def _first_of_each_family(addresses: Sequence[Address]) -> tuple[Address, ...]:

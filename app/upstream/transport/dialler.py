@@ -177,7 +177,7 @@ def _is_outage(error: OSError) -> bool:
 def reason(error: OSError) -> str:
     """A description of a connection error. Not `str(error)` of a library, which may contain a secret."""
     if isinstance(error, ssl.SSLCertVerificationError):
-        return f"its certificate is not trusted: {error.verify_message}; to trust another CA, use --upstream-ca FILE"
+        return f"its certificate is not trusted: {error.verify_message}; to trust another CA for all upstreams, use --upstream-ca FILE"
     if isinstance(error, TimeoutError):
         return "timed out"
     if isinstance(error, TlsHangUp):
@@ -186,7 +186,7 @@ def reason(error: OSError) -> str:
         return str(error)
     if isinstance(error, ssl.SSLError) and not isinstance(error, HANG_UPS):
         if _tls_reason(error) in _NOT_TLS:
-            return "the server does not use TLS; for a registry without TLS, use --registry NAME=http://HOST:PORT"
+            return "the server does not use TLS; --registry NAME=http://HOST:PORT allows that, and sends credentials unencrypted"
         return f"TLS fails: {_tls_reason(error)}"
     # Not `error.strerror`: asyncio puts the address into it, which the message already has.
     if not isinstance(error, ssl.SSLError) and (error.errno or 0) > 0:
