@@ -13,6 +13,7 @@ from pathlib import Path
 
 import pytest
 
+from app import __version__
 from app.kubernetes.events import Event, Pod
 from app.kubernetes.lifecycle import Occurrence, Reason
 from tests.docs.consoles import lines_for
@@ -55,7 +56,8 @@ class Administrator:
         return self.shell(f"{line} {arguments}", code=code)
 
     def shell(self, command: str, *, code: int = 0) -> str:
-        done = self._cluster.run("bash", "-euc", command, folder=self._folder, PATH=self._path)
+        environ = {"PATH": self._path, "CHART": "./deploy/helm", "VERSION": __version__}
+        done = self._cluster.run("bash", "-euc", command, folder=self._folder, **environ)
         assert done.returncode == code, f"{command}: exit {done.returncode}\n{done.stdout}\n{done.stderr}"
         return done.stdout + done.stderr
 
@@ -114,14 +116,16 @@ def test_commands_from_install_to_uninstall(cluster: Cluster, tmp_path: Path) ->
     values = Page.named("docs/registries.md").blocks("yaml")[0]
     hosts = set(yaml_texts.parse(values)["peerd"]["hosts"])
     (tmp_path / "values.yaml").write_text(values)
-    administrator.run("-f values.yaml", "--set peerd.image.ref=registry.example/peerd:earlier")
+    (upgrade,) = (line for line in LINES if "helm upgrade" in line)
+    administrator.run("helm upgrade", "--set peerd.image.ref=registry.example/peerd:earlier")
     assert all(cluster.programs[name] is not programs[name] for name in cluster.hosts)
     assert mirrored_registries(cluster) == [hosts] * 2
 
     administrator.run("debug POD")
 
     # Both steps of `helm uninstall` have this time-out. Only the second one should exceed it.
-    administrator.run("--reset-then-reuse-values", "--set peerd.uninstall.timeoutSeconds=20")
+    (tmp_path / "values.yaml").write_text(Page.named("docs/upgrading.md").blocks("yaml")[0])
+    administrator.shell(f"{upgrade} --set peerd.uninstall.timeoutSeconds=20")
     release = cluster.api.get(RELEASE)
     assert release is not None
     (container,) = release["spec"]["template"]["spec"]["containers"]

@@ -63,14 +63,19 @@ def test_documented_memory() -> None:
 
 def test_restore_backup_of_azure_peerd(tmp_path: Path) -> None:
     """Azure/peerd moves all existing files to `_backup`, and writes its own files next to it."""
-    write_files(tmp_path / "_backup", {"docker.io/hosts.toml": "mine", ".hidden": "mine too"})
-    write_files(tmp_path, dict.fromkeys(("docker.io/hosts.toml", "ghcr.io/hosts.toml"), "https://localhost:30001"))
+    folder = tmp_path / "certs.d"
+    original = {"docker.io/hosts.toml": "mine", ".hidden": "mine too"}
+    present = {"docker.io/hosts.toml": "https://localhost:30001", "later.test/ca.crt": "added later"}
+    write_files(folder / "_backup", original)
+    write_files(folder, present)
     (block,) = Page.named("docs/migrating.md").blocks("sh")
     for _ in range(2):  # The second run must change nothing.
-        subprocess.run(["sh", "-eu", "-c", block], check=True, env={"CERTS_D": str(tmp_path), "PATH": "/usr/bin:/bin"})
-        files = {str(path.relative_to(tmp_path)): path for path in tmp_path.rglob("*") if path.is_file()}
-        assert {name: path.read_text() for name, path in files.items()} == {
-            "docker.io/hosts.toml": "mine",
-            ".hidden": "mine too",
-        }
-        assert sorted(path.name for path in tmp_path.iterdir()) == [".hidden", "docker.io"]
+        subprocess.run(["sh", "-eu", "-c", block], check=True, env={"CERTS_D": str(folder), "PATH": "/usr/bin:/bin"})
+        (aside,) = tmp_path.glob("certs.d.*")
+        assert texts_in(folder) == original
+        assert texts_in(aside) == present
+        assert sorted(path.name for path in folder.iterdir()) == [".hidden", "docker.io"]
+
+
+def texts_in(folder: Path) -> dict[str, str]:
+    return {str(path.relative_to(folder)): path.read_text() for path in folder.rglob("*") if path.is_file()}
