@@ -186,7 +186,7 @@ def reason(error: OSError) -> str:
         return str(error)
     if isinstance(error, ssl.SSLError) and not isinstance(error, HANG_UPS):
         if _tls_reason(error) in _NOT_TLS:
-            return "the server does not use TLS; --registry NAME=http://HOST:PORT allows that, and sends credentials unencrypted"
+            return "the server does not use TLS; to send it requests and credentials unencrypted, use --registry NAME=http://HOST:PORT"
         return f"TLS fails: {_tls_reason(error)}"
     # Not `error.strerror`: asyncio puts the address into it, which the message already has.
     if not isinstance(error, ssl.SSLError) and (error.errno or 0) > 0:
