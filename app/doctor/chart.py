@@ -109,7 +109,7 @@ def _options(lists: Mapping[str, list[str]]) -> str:
 def _values(lists: Mapping[str, list[str]], release: Release) -> dict[str, Any]:
     values: dict[str, Any] = {}
     for option, items in lists.items():
-        *parents, name = (*(release.values_path or ["peerd"]), *str(HELM_VALUES[option]).split("."))
+        *parents, name = (*(release.values_path or ("peerd",)), *str(HELM_VALUES[option]).split("."))
         table = values
         for key in parents:
             table = table.setdefault(key, {})
