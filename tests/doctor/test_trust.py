@@ -92,5 +92,5 @@ def test_distrusted_members_are_logged_once(nodes: list[Node]) -> None:
     assert len(warnings) == 2
     for name, reason in (("node-2", "was issued by another CA"), ("node-3", "is refused: certificate has expired")):
         assert [
-            line for line in warnings() if f"no gossip with {name} at " in line and f"its certificate {reason};" in line
+            line for line in warnings if f"no gossip with {name} at " in line and f"its certificate {reason};" in line
         ]
