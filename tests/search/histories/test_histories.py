@@ -1,4 +1,4 @@
-"""A fixed set of generated histories. They run in another process, because they replace its clocks."""
+"""Histories that once failed, and generated ones. They run in another process, because they replace its clocks."""
 
 import subprocess
 import sys
@@ -9,8 +9,10 @@ import pytest
 from tests.search.histories.examples import EXAMPLES
 from tests.search.histories.faults import FAULTS
 from tests.search.histories.steps import generated, shrunk
+from tests.support.seeds import SEED, sized
 
 ROOT = Path(__file__).parents[3]
+SEEDS = range(SEED, SEED + sized(2, soak=100))
 
 FOUND_BY = {
     "access-belongs-to-a-password": "password-is-renewed",
@@ -32,32 +34,25 @@ FOUND_BY = {
 
 
 def play(*options: str) -> subprocess.CompletedProcess[str]:
-    command = [sys.executable, "-m", "tests.search.histories", "--seed", "1", "--jobs", "1", *options]
+    command = [sys.executable, "-m", "tests.search.histories", "--seed", str(SEED), *options]
     return subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
 
 
 @pytest.mark.search
 @pytest.mark.timeout(900)
 def test_rules_hold_after_each_step() -> None:
-    ran = play("--count", "30")
+    histories = [*EXAMPLES, *SEEDS]
+    ran = play(*(f"--example={one}" for one in histories), "--jobs", "4")
     assert ran.returncode == 0, ran.stdout + ran.stderr
-    assert ran.stdout.startswith("30 histories")
+    assert ran.stdout.startswith(f"{len(histories)} histories")
 
 
 @pytest.mark.search
-@pytest.mark.parametrize("fault", FOUND_BY)
+@pytest.mark.parametrize("fault", sized(["empty-file-is-a-list"], soak=list(FOUND_BY)))
 def test_old_fault_is_found(fault: str) -> None:
     """`make histories-with-faults` tries all faults, with generated histories."""
-    ran = play("--example", FOUND_BY[fault], "--no-shrinking", "--fault", fault)
+    ran = play("--example", FOUND_BY[fault], "--no-shrinking", "--fault", fault, "--jobs", "1")
     assert (ran.returncode, ran.stdout[:7]) == (1, f"rule {FAULTS[fault].rule}:"), ran.stdout + ran.stderr
-
-
-@pytest.mark.search
-@pytest.mark.timeout(900)
-def test_histories_that_once_failed() -> None:
-    ran = play(*(f"--example={name}" for name in EXAMPLES), "--no-shrinking")
-    assert ran.returncode == 0, ran.stdout + ran.stderr
-    assert ran.stdout.startswith(f"{len(EXAMPLES)} histories")
 
 
 @pytest.mark.parametrize("name", FAULTS)
