@@ -1,5 +1,6 @@
 """Divides seeds into batches. Each batch has its own machines, and is played in the background of its tests."""
 
+import os
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import contextmanager
@@ -7,11 +8,21 @@ from typing import TypeVar
 
 import pytest
 
+from tests.support.seeds import SEED, sized
+
+SOAK_SEEDS = range(SEED, SEED + sized(0, soak=300))
+"""Played in addition to the examples."""
+
 BATCH = 30
 """Seeds for the same machines, which become slower with each image and registry."""
 
 Situation = TypeVar("Situation")
 Result = TypeVar("Result")
+
+
+def chosen_seeds() -> list[int]:
+    """The seeds that a developer has chosen. They replace all others."""
+    return [int(seed) for seed in os.environ.get("PEERD_COMPARE_SEEDS", "").split()]
 
 
 def for_each_seed(seeds: Sequence[int], group: str) -> pytest.MarkDecorator:

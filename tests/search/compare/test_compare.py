@@ -13,12 +13,22 @@ from tempfile import TemporaryDirectory
 
 import pytest
 
-from tests.search.compare.batches import for_each_seed, in_background
+from tests.search.compare.batches import SOAK_SEEDS, chosen_seeds, for_each_seed, in_background
 from tests.search.compare.differences import INTENDED, Difference, differences, row_of
 from tests.search.compare.machines import running_machines
 from tests.search.compare.situations import Situation, situation
 
-SEEDS = [int(seed) for seed in os.environ.get("PEERD_COMPARE_SEEDS", "").split()] or [*range(1, 16), 26, 29, 41, 45, 52]
+EXAMPLES = {
+    "signed file in an outage": 1,
+    "broken mirrors before a good one": 4,
+    "revoked login for a cached image": 26,
+    "wrong password without DNS": 29,
+    "wrong password after the right one": 41,
+    "all hosts fail": 45,
+    "manifest with a wrong size": 52,
+    "mirror with a patched image": 144,
+}
+SEEDS = chosen_seeds() or sorted({*EXAMPLES.values(), *SOAK_SEEDS})
 PROGRAM = os.environ.get("PEERD_COMPARE_PROGRAM")
 AT_ONCE = 8
 """Situations mostly wait: for pauses between pulls, and for retries."""

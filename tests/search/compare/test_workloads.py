@@ -12,13 +12,19 @@ from pathlib import Path
 import pytest
 
 from tests.search.compare.allowances import allowed_for_file
-from tests.search.compare.batches import in_background
+from tests.search.compare.batches import SOAK_SEEDS, chosen_seeds, in_background
 from tests.search.compare.faults import FAULTS, LAZY_FAULTS
 from tests.search.compare.one_node import play
 from tests.search.compare.workloads import Workload, workload
 from tests.support.forked import forked_peerd
 
-SEEDS = [int(seed) for seed in os.environ.get("PEERD_COMPARE_SEEDS", "").split()][::3] or [32, 51, 75, 144]
+EXAMPLES = {
+    "the room shrinks under a fast and a slow client": 32,
+    "two fast clients with little room": 51,
+    "a slow client of a file that is larger than the cache": 75,
+    "small files and 503s beside a slow client": 144,
+}
+SEEDS = chosen_seeds()[::3] or sorted({*EXAMPLES.values(), *SOAK_SEEDS[::3]})
 PROGRAM, FAULT = os.environ.get("PEERD_COMPARE_PROGRAM"), os.environ.get("PEERD_COMPARE_FAULT")
 AT_ONCE = 4
 

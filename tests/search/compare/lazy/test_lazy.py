@@ -15,20 +15,21 @@ from tempfile import TemporaryDirectory
 
 import pytest
 
-from tests.search.compare.batches import for_each_seed, in_background
+from tests.search.compare.batches import SOAK_SEEDS, chosen_seeds, for_each_seed, in_background
 from tests.search.compare.lazy.machines import running_machines
 from tests.search.compare.lazy.rules import differences
 from tests.search.compare.lazy.situations import Situation, situation
 
 pytestmark = pytest.mark.search
 
-SEEDS = [int(seed) for seed in os.environ.get("PEERD_COMPARE_SEEDS", "").split()] or [
-    *range(1, 29),
-    547135753,
-    547135886,
-    719184187,
-    1198717371,
-]
+EXAMPLES = {
+    "forbidden registry": 13,
+    "wrong byte, and signatures of an unknown kind expire": 547135753,
+    "wrong byte after its signature has expired": 547135886,
+    "two nodes start one program without a trusted digest": 719184187,
+    "signatures expire in a layer that is larger than the cache": 1198717371,
+}
+SEEDS = chosen_seeds() or sorted({*EXAMPLES.values(), *SOAK_SEEDS})
 PROGRAM, FAULT = os.environ.get("PEERD_COMPARE_PROGRAM"), os.environ.get("PEERD_COMPARE_FAULT")
 AT_ONCE = 6
 
