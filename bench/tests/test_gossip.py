@@ -5,23 +5,23 @@ A failure shows the command that repeats the run.
 
 from __future__ import annotations
 
-import os
-
 import pytest
 
 from bench.gossip_simulation import SCENARIOS, Cluster
-from tests.support.seeds import SEED
+from tests.support.seeds import SEED, sized
 
 pytestmark = pytest.mark.search
 
-MEMBERS = int(os.environ.get("PEERD_SIMULATION_MEMBERS") or 100)
-HALVED = {"busy", "churn"}  # their run time grows with the square of the members
-KEYS = 2000
+MEMBERS = sized(40, soak=200)
+FEWER_MEMBERS = {"busy": sized(20, soak=100), "churn": sized(36, soak=100)}
+"""The run time of these grows with the square of the members. In `churn`, 30 of them go for good."""
+
+KEYS = sized(500, soak=2000)
 
 
 @pytest.mark.parametrize("scenario", SCENARIOS)
 def test_scenario(scenario: str) -> None:
-    members = MEMBERS // 2 if scenario in HALVED else MEMBERS
+    members = FEWER_MEMBERS.get(scenario, MEMBERS)
     command = f"python -m peerd_gossip.simulation {scenario} --members {members} --keys {KEYS} --seed {SEED}"
     print(command)
     outcome = SCENARIOS[scenario](Cluster(members, seed=SEED, keys=KEYS))

@@ -22,7 +22,7 @@ from app.keeping.kept_list import KeptList
 from app.keeping.placement import FAILING_MAX
 from app.keeping.releases import Releases
 from app.keeping.versions import KeptVersions
-from tests.support.seeds import SEED
+from tests.support.seeds import SEED, sized
 from tests.support.virtual_time import in_virtual_time
 
 GOSSIP_SECONDS, DOWNLOAD_SECONDS, GRACE_SECONDS, INTERVAL_SECONDS = 1.0, 2.0, 8.0, 10.0
@@ -169,14 +169,15 @@ async def running(count: int, *entries: str, full: Iterable[str] = ()) -> AsyncI
 
 @pytest.mark.search
 @in_virtual_time
-async def test_thousand_nodes_replace_lost_copies_and_are_silent_when_idle() -> None:
+async def test_many_nodes_replace_lost_copies_and_are_silent_when_idle() -> None:
+    count = sized(200, soak=1000)
     seeds = "node-selector: {seed: True}"
     entries = ("{image: a, copies: 2}", "{image: b, copies: 50}", f"{{image: c, copies: 3, {seeds}}}")
-    async with running(1000, *entries, f"{{image: d, {seeds}}}") as cluster:
+    async with running(count, *entries, f"{{image: d, {seeds}}}") as cluster:
         before = cluster.holders()
-        assert list(map(len, before)) == [2, 50, 3, 200]
+        assert list(map(len, before)) == [2, 50, 3, count // 5]
         gone = {min(before[0]), min(before[2])}
-        gone.update(cluster.rng.sample(sorted(cluster.nodes.keys() - gone), 100 - len(gone)))
+        gone.update(cluster.rng.sample(sorted(cluster.nodes.keys() - gone), count // 10 - len(gone)))
         for name in gone:
             cluster.stop(name)
 
