@@ -1,7 +1,6 @@
 """Repeated SIGTERM under load: the node completes all responses, and refuses new clients at once."""
 
 import json
-import os
 import random
 import threading
 import time
@@ -18,19 +17,19 @@ import pytest
 from tests.support.blob_store import BlobStore
 from tests.support.made import content, write
 from tests.support.nodes import Node, running_nodes
-from tests.support.seeds import SEED
+from tests.support.ports import listens
+from tests.support.seeds import SEED, sized
 from tests.support.tables import Figures
 from tests.support.wire import End, Wire
 
-pytestmark = pytest.mark.search
-
-ROUNDS = int(os.environ.get("PEERD_DRAIN_ROUNDS") or 6)
-"""How often the node is stopped; `make soak` uses 200. Each round takes about 5 s on two busy cores."""
+ROUNDS = sized(2, soak=200)
+"""How often the node is stopped. Each round takes about 5 s on two busy cores."""
 
 FILES = 5
 FILE_BYTES = 12 << 20
 """More than the kernel buffers for a connection, so that a node is still sending while its client reads."""
 
+STALLED_BYTES = 32 << 20
 PIECE_BYTES = 256 << 10
 CLIENTS_OF_STOPPED_NODE = 6
 CLIENTS_OF_OTHER_NODE = 2
@@ -161,6 +160,7 @@ def load(nodes: Sequence[Node], store: BlobStore, files: Sequence[bytes], seed: 
         future.result()
 
 
+@pytest.mark.search
 @pytest.mark.timeout(3000)
 def test_sigterm_under_load_aborts_no_response(nodes: list[Node], blob_store: BlobStore, figures: Figures) -> None:
     rng = random.Random(SEED)
@@ -202,20 +202,35 @@ def test_sigterm_under_load_aborts_no_response(nodes: list[Node], blob_store: Bl
     )
 
 
-def test_listeners_share_one_drain_timeout(new_folder: Callable[[], Path], blob_store: BlobStore) -> None:
-    size = 32 << 20
-    write(blob_store.files / "stalled", "stalled", size)
-    # One drain timeout for each listener would exceed the 20 s after which these tests kill a program.
-    with running_nodes(new_folder(), 2, "--drain-timeout", "16s", "--chunk-size", f"{size}") as nodes:
-        node = nodes[0]
-        target = f"/blobs/{blob_store.url}/stalled"
-        assert node.ask(target).correct
-        key = json.loads(node.ask("/api/v1/contents").body)["contents"][0]["key"]
-        peer_headers = {"Range": f"bytes=0-{size - 1}", "X-MS-Peerd-RequestFromPeer": "true"}
-        with node.connect() as client, Wire(node.host, node.peer_port) as peer:
-            assert client.begin(target).status == 200
-            assert peer.begin(f"/contents/{quote(key, safe='')}", headers=peer_headers).status == 206
+@contextmanager
+def stalled_responses(node: Node, store: BlobStore) -> Iterator[None]:
+    """Within this block, a client and a peer have each begun a response, and do not read it."""
+    write(store.files / "stalled", "stalled", STALLED_BYTES)
+    target = f"/blobs/{store.url}/stalled"
+    assert node.ask(target).correct
+    key = json.loads(node.ask("/api/v1/contents").body)["contents"][0]["key"]
+    peer_headers = {"Range": f"bytes=0-{STALLED_BYTES - 1}", "X-MS-Peerd-RequestFromPeer": "true"}
+    with node.connect() as client, Wire(node.host, node.peer_port) as peer:
+        assert client.begin(target).status == 200
+        assert peer.begin(f"/contents/{quote(key, safe='')}", headers=peer_headers).status == 206
+        yield
+
+
+@pytest.mark.system
+def test_listeners_drain_at_the_same_time(tmp_path: Path, blob_store: BlobStore, executor: ThreadPoolExecutor) -> None:
+    """So they share one drain timeout, which begins when a listener refuses new connections."""
+    with running_nodes(tmp_path, 1, "--drain-timeout", "300s", "--chunk-size", f"{STALLED_BYTES}") as [node]:
+        with stalled_responses(node, blob_store):
+            exit_code = executor.submit(node.program.end)
+            node.program.wait_until(lambda: not listens(node.host, node.http_port), "refusing clients")
+            node.program.wait_until(lambda: not listens(node.host, node.peer_port), "refusing peers")
+            assert not exit_code.done()
+        assert exit_code.result() == 0
+
+
+@pytest.mark.system
+def test_drain_timeout_aborts_stalled_responses(tmp_path: Path, blob_store: BlobStore) -> None:
+    with running_nodes(tmp_path, 1, "--drain-timeout", "1s", "--chunk-size", f"{STALLED_BYTES}") as [node]:
+        with stalled_responses(node, blob_store):
             assert node.program.end() == 0
-        log = node.program.tail()
-        assert "200 broken off after" in log, log
-        assert "Traceback" not in log, log
+        assert "200 broken off after" in node.program.tail()

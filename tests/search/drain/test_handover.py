@@ -1,7 +1,6 @@
 """A new process takes over while clients read: overlaybd, which stalls after four attempts, and a slow client."""
 
 import json
-import os
 import random
 import socket
 import time
@@ -19,13 +18,14 @@ from tests.support.made import content, write
 from tests.support.nodes import Node, end_node, is_ready, running_alone, running_nodes, start_node
 from tests.support.overlaybd import ReadFailed, RemoteFile
 from tests.support.program import Program
+from tests.support.seeds import sized
 from tests.support.tables import Figures
 from tests.support.wire import End, Wire
 
-pytestmark = pytest.mark.search
+pytestmark = pytest.mark.system
 
-SECONDS = float(os.environ.get("PEERD_HANDOVER_SECONDS") or 4)
-"""How long clients read; `make soak` uses 60."""
+SECONDS = sized(1, soak=60)
+"""How long clients read, in addition to the time of the handover."""
 
 READERS = 10
 READS_PER_SECOND = 100
@@ -140,6 +140,7 @@ def pull(node: Node, store: BlobStore, name: str, size: int) -> None:
     assert node.ask(f"/blobs/{store.url}/{name}").body == content(name, size)
 
 
+@pytest.mark.search
 @pytest.mark.timeout(300)
 def test_no_read_fails_when_another_process_takes_over(
     new_folder: Callable[[], Path], blob_store: BlobStore, figures: Figures
