@@ -13,9 +13,8 @@ TESTS ?= tests bench/tests
 BENCH ?=
 COMPARE_FROM ?= $(NEW_SEED)
 HISTORIES ?= --count 5000
-SOAK ?= tests/search/compare tests/containerd/test_rounds.py tests/search/crash tests/search/chaos tests/search/drain tests/search/fuzz tests/search/leaks tests/reading/test_reader_properties.py \
-	tests/server/test_paused_clients.py bench/tests/test_simulated_clusters.py tests/integration/test_images.py tests/hub/test_transformers.py \
-	tests/consent/test_properties.py tests/reading/test_events_during_reads.py tests/gossip/properties bench/tests/test_gossip.py
+# `-k` matches markers and files: all searches, and the system tests that have a long form.
+SOAK ?= tests bench/tests -k "search or test_paused_clients.py or test_images.py or test_transformers.py"
 # Number of test processes. Many tests wait for real time-outs, so each of two cores needs three to stay busy.
 JOBS ?= 6
 NEW_SEED := $(strip $(shell od -An -N4 -tu4 /dev/urandom))
@@ -64,22 +63,7 @@ test-collection: $(VENV)/.installed-dev
 
 # The environment takes precedence; docs/build.md has an example.
 soak: export PEERD_TEST_SEED ?= $(NEW_SEED)
-soak: export PEERD_PULL_ROUNDS ?= 20
-soak: export PEERD_CRASH_ROUNDS ?= 200
-soak: export PEERD_POWER_EXAMPLES ?= 600
-soak: export PEERD_READER_EXAMPLES ?= 200
-soak: export PEERD_FUZZ_CASES ?= 10000
-soak: export PEERD_CHAOS_PULLS ?= 100
-soak: export PEERD_CHAOS_READS ?= 1000
-soak: export PEERD_MISTAKES_SECONDS ?= 120
-soak: export PEERD_DRAIN_ROUNDS ?= 200
-soak: export PEERD_HANDOVER_SECONDS ?= 60
-soak: export PEERD_LEAKS_SECONDS ?= 300
-soak: export PEERD_SIMULATION_MEMBERS ?= 200
-soak: export PEERD_CONSENT_SEEDS ?= $(shell seq -s ' ' 1 9)
-soak: export PEERD_COMPARE_SEEDS ?= $(shell seq -s ' ' 1 300)
-soak: export PEERD_SWARM_SEEDS ?= $(shell seq -s ' ' 1 25)
-soak: $(VENV)/.installed-transformers  ## Run the fault tests with their full counts, which takes an hour
+soak: $(VENV)/.installed-transformers  ## Run the long form of each search with a new seed, which takes hours
 	scripts/test_requirements.sh python3-torch
 	PEERD_TEST_SOAK=1 $(BIN)/python -m pytest --verbose --hypothesis-seed=$(PEERD_TEST_SEED) $(SOAK)
 

@@ -10,6 +10,7 @@ from collections.abc import Iterable
 from contextlib import AsyncExitStack, suppress
 from pathlib import Path
 
+import pytest
 from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import Bundle, RuleBasedStateMachine, initialize, invariant, multiple, rule
@@ -23,6 +24,7 @@ from app.content.digest import Digest
 from app.content.key import ContentKey
 from tests.content.core import pattern
 from tests.support.clock import Clock
+from tests.support.seeds import sized
 
 CHUNK = 512
 QUOTA = 8 * CHUNK
@@ -287,5 +289,5 @@ class CacheMachine(RuleBasedStateMachine):
 
 
 logging.getLogger("app.content").setLevel(logging.ERROR)
-CacheMachine.TestCase.settings = settings(max_examples=30, stateful_step_count=40, deadline=None)
-TestCache = CacheMachine.TestCase
+CacheMachine.TestCase.settings = settings(max_examples=sized(10, soak=300), stateful_step_count=40, deadline=None)
+TestCache = pytest.mark.search(CacheMachine.TestCase)

@@ -1,9 +1,5 @@
-"""Random sequences of clients, routes, outages, 429s and restarts on two real nodes, against a model of upstream.
+"""Random sequences of clients, routes, outages, 429s and restarts on two real nodes, against a model of upstream."""
 
-`PEERD_CONSENT_SEEDS="7 8"` selects the seeds, and `PEERD_CONSENT_STEPS` the length of a sequence.
-"""
-
-import os
 import random
 from collections import Counter
 from pathlib import Path
@@ -12,21 +8,22 @@ import pytest
 
 from tests.consent.world import OUTAGES, TROUBLES, Request, World, running_world
 from tests.support.nodes import Node, running_nodes
+from tests.support.seeds import SEED, sized
 
 pytestmark = pytest.mark.search
 
-SEEDS = os.environ.get("PEERD_CONSENT_SEEDS", "1 2").split()
-STEPS = int(os.environ.get("PEERD_CONSENT_STEPS", "300"))
+SEEDS = range(SEED, SEED + sized(1, soak=9))
+STEPS = sized(120, soak=300)
 PARTS = {None: slice(None), "bytes=0-99": slice(100), "bytes=-100": slice(-100, None)}
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_clients_get_what_upstream_would_give_them(seed: str, tmp_path: Path) -> None:
-    rng = random.Random(seed)
-    ttl = ["0s", "5m", "1s"][int(seed) % 3]
+def test_clients_get_what_upstream_would_give_them(seed: int, tmp_path: Path) -> None:
+    rng = random.Random(str(seed))
+    ttl = ["0s", "5m", "1s"][seed % 3]
     counts: Counter[str] = Counter()
     with (
-        running_world(seed) as world,
+        running_world(str(seed)) as world,
         running_nodes(tmp_path, 2, *world.options, "--tag-ttl", ttl, "--consent-ttl", ttl) as nodes,
     ):
         entitled = [one for one in world.requests() if one.expected is not None]

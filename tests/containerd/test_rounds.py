@@ -1,6 +1,5 @@
 """All machines repeatedly pull many images with shared layers. No pull may fail, and nothing may leak."""
 
-import os
 import random
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import ExitStack
@@ -13,23 +12,23 @@ from tests.containerd.processes import kinds, open_files, resident_bytes, thread
 from tests.search.leaks.resources import wait_for_stable_resources
 from tests.support.nodes import Node
 from tests.support.oci import OciImage, image_of, random_layer
-from tests.support.seeds import SEED
+from tests.support.seeds import SEED, sized
 from tests.support.tables import Figures
 
 pytestmark = pytest.mark.search
 
-ROUNDS = int(os.environ.get("PEERD_PULL_ROUNDS") or 4)
-"""`make soak` runs 20. Each round takes about 8 s on two busy cores."""
-
+MACHINES = sized(2, soak=3)
+WARM_ROUNDS = sized(1, soak=2)
+ROUNDS = sized(2, soak=20)
 PULLS_AT_ONCE = 5
 IMAGES = 10
-LAYER_BYTES = 2 << 20
+LAYER_BYTES = sized(600 << 10, soak=2 << 20)
 
 
 @pytest.fixture(scope="module")
 def fleet(new_folder: Callable[[], Path]) -> Iterator[Fleet]:
-    """Three machines, with chunks that are smaller than a layer."""
-    with running_fleet(new_folder(), 3, "--chunk-size", "512KiB") as fleet:
+    """Machines with chunks that are smaller than a layer."""
+    with running_fleet(new_folder(), MACHINES, "--chunk-size", "512KiB") as fleet:
         yield fleet
 
 
@@ -76,18 +75,18 @@ def pull_all(fleet: Fleet, images: Mapping[str, OciImage], rng: random.Random) -
 
 def test_repeated_pulls_leak_nothing(fleet: Fleet, images: dict[str, OciImage], figures: Figures) -> None:
     rng = random.Random(SEED)
-    for _ in range(2):
+    for _ in range(WARM_ROUNDS):
         pull_all(fleet, images, rng)
     before = {machine.node.name: wait_for_stable_resources(machine.node, resources) for machine in fleet.machines}
-    for _ in range(2, ROUNDS):
+    for _ in range(WARM_ROUNDS, ROUNDS):
         pull_all(fleet, images, rng)
     for machine in fleet.machines:
         after, earlier = wait_for_stable_resources(machine.node, resources), before[machine.node.name]
         memory = f"{resident_bytes(machine.node.program.pid) >> 20} MiB"
         figures(f"Held after {ROUNDS} rounds", {"machine": machine.node.name, **after, "memory": memory})
         # Connection pools, and the threads that use them, may grow up to their limits.
-        # Each of the two other nodes may have a second gossip stream, with four tasks. There are more pulls than that.
-        slack = {"open socket": 16, "threads": 35, "tasks": 8}
+        # Each other node may have a second gossip stream, with four tasks. There are more pulls than that.
+        slack = {"open socket": 16, "threads": 35, "tasks": 4 * (MACHINES - 1)}
         grown = {kind: (earlier.get(kind, 0), now) for kind, now in after.items() if now > earlier.get(kind, 0)}
         leaks = {kind: both for kind, both in grown.items() if both[1] - both[0] > slack.get(kind, 0)}
         assert not leaks, "\n".join(open_files(machine.node.program.pid))

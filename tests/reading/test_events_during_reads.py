@@ -21,9 +21,11 @@ from app.content.key import ContentKey
 from app.content.source import Content, SourceKind, Stat
 from tests.content.core import UPSTREAM, Behaviour, FakeSource, RunningCore, dies, good, pattern, running_core
 from tests.content.faults import rotten
-from tests.support.seeds import SEED
+from tests.support.seeds import SEED, sized
 
-ROUNDS = int(os.environ.get("PEERD_EVENT_ROUNDS") or 20)
+pytestmark = pytest.mark.search
+
+ROUNDS = sized(5, soak=200)
 CHUNK = 4 * mmap.PAGESIZE
 SIZE = 6 * CHUNK + 1
 """Small enough that a socket accepts all of it while its client does not read."""

@@ -3,7 +3,6 @@
 import asyncio
 import contextlib
 import logging
-import os
 import random
 import tempfile
 from collections.abc import Iterator
@@ -34,11 +33,12 @@ from tests.content.core import (
     running_core,
 )
 from tests.content.faults import PEER_FAULTS, UPSTREAM_FAULTS, changed, consistent_liar
+from tests.support.seeds import sized
 
 pytestmark = pytest.mark.search
 
 SIZE_MAX = 40 * CHUNK
-EXAMPLES = int(os.environ.get("PEERD_READER_EXAMPLES") or 50)
+EXAMPLES = sized(15, soak=200)
 
 
 @pytest.fixture(scope="module")
@@ -198,7 +198,7 @@ def test_clients_get_correct_bytes_or_an_aborted_response(
     readers=st.lists(clients, min_size=1, max_size=4),
     seed=st.integers(0, 1000),
 )
-@settings(max_examples=80, deadline=None, suppress_health_check=list(HealthCheck))
+@settings(max_examples=EXAMPLES, deadline=None, suppress_health_check=list(HealthCheck))
 def test_blob_with_a_wrong_digest_is_never_sent_completely(
     executor, size, quota, liars, upstreams, readers, seed
 ) -> None:

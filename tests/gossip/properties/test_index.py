@@ -14,8 +14,9 @@ from peerd_gossip.filters.index import Index
 from peerd_gossip.filters.rows import FRESH_MAX, RowTable
 from peerd_gossip.formats import MemberId, probes
 from tests.gossip.filters import may_hold
+from tests.support.seeds import sized
 
-pytestmark = pytest.mark.search
+EXAMPLES = sized(12, soak=600)
 
 _RNG = random.Random(5)
 UNIVERSE = [_RNG.getrandbits(64) for _ in range(60)]
@@ -81,8 +82,8 @@ class IndexMachine(RuleBasedStateMachine):
         assert len(self.index) == len(self.held)
 
 
-TestIndex = IndexMachine.TestCase
-TestIndex.settings = settings(max_examples=60, stateful_step_count=40, deadline=None)
+TestIndex = pytest.mark.search(IndexMachine.TestCase)
+TestIndex.settings = settings(max_examples=EXAMPLES, stateful_step_count=40, deadline=None)
 
 
 class RowTableMachine(RuleBasedStateMachine):
@@ -121,8 +122,8 @@ class RowTableMachine(RuleBasedStateMachine):
         assert self.table._pass is not None or len(self.table._fresh) <= FRESH_MAX
 
 
-TestRowTable = RowTableMachine.TestCase
-TestRowTable.settings = settings(max_examples=60, stateful_step_count=50, deadline=None)
+TestRowTable = pytest.mark.search(RowTableMachine.TestCase)
+TestRowTable.settings = settings(max_examples=EXAMPLES, stateful_step_count=50, deadline=None)
 
 
 def test_pass_over_distant_lanes() -> None:

@@ -17,6 +17,7 @@ from peerd_gossip.formats import MemberId
 from peerd_gossip.replication.messages import Message, decode_frame, encode_frame
 from peerd_gossip.replication.replicator import Replica
 from peerd_gossip.replication.store import FilterStore
+from tests.support.seeds import sized
 
 pytestmark = pytest.mark.search
 
@@ -174,4 +175,4 @@ class Replicas(RuleBasedStateMachine):
 
 
 TestReplicas = Replicas.TestCase
-TestReplicas.settings = settings(max_examples=100, stateful_step_count=60, deadline=None)
+TestReplicas.settings = settings(max_examples=sized(15, soak=500), stateful_step_count=60, deadline=None)

@@ -12,11 +12,12 @@ from dataclasses import dataclass, field
 
 from tests.containerd.network import Host
 from tests.support.program import Program
+from tests.support.seeds import sized
 
-SECONDS_MAX = 2.0
+SECONDS_MAX = sized(1.0, soak=2.0)
 """Maximum duration of a fault."""
 
-PAUSE_SECONDS_MAX = 1.0
+PAUSE_SECONDS_MAX = sized(0.5, soak=1.0)
 SLACK_SECONDS = 2.0
 """Requests may still fail for this time after upstream is back, because a delayed response arrives late."""
 

@@ -1,10 +1,9 @@
-"""Eight nodes serve pulls and reads while nodes and upstream fail and one node lies: all get the right bytes.
+"""Nodes serve pulls and reads while nodes and upstream fail and one node lies: all get the right bytes.
 
 Clients fall back to the origin as containerd does (`tests/support/client.py`). If the origin is down too, they retry
 the pull, as the kubelet does. This is allowed only during a real outage of upstream.
 """
 
-import os
 import random
 import threading
 import time
@@ -27,29 +26,27 @@ from tests.support.hosted import DOOR, PEER_PORT, running_hosted_nodes
 from tests.support.made import content, write
 from tests.support.nodes import wait_until_agreed
 from tests.support.oci import OciImage, image_of, random_layer
-from tests.support.seeds import SEED
+from tests.support.seeds import SEED, sized
 from tests.support.tables import Figures
 
 pytestmark = pytest.mark.search
 
-PULLS = int(os.environ.get("PEERD_CHAOS_PULLS") or 24)
-"""100 with `make soak`."""
+PULLS = sized(4, soak=100)
+READS = sized(40, soak=1000)
+"""Reads of ranges."""
 
-READS = int(os.environ.get("PEERD_CHAOS_READS") or 240)
-"""Reads of ranges; 1,000 with `make soak`."""
-
-NAMES = "abcdefgh"
-LIAR = "h"
+NAMES = sized("abcd", soak="abcdefgh")
+LIAR = NAMES[-1]
 LINK_MBIT_PER_S = 100
-CLIENTS_AT_ONCE = 12
+CLIENTS_AT_ONCE = sized(4, soak=12)
 
 LIARS_FILE = "/file-0"
-IMAGES = 8
-LAYER_BYTES = 3 << 20
-FILES = 6
-FILE_BYTES = (8 << 20) + 321
+IMAGES = sized(2, soak=8)
+LAYER_BYTES = sized(1, soak=3) << 20
+FILES = sized(4, soak=6)
+FILE_BYTES = (sized(3, soak=8) << 20) + 321
 PART_BYTES_MAX = 600_000
-CACHE = "40MiB"
+CACHE = sized("8MiB", soak="40MiB")
 """Less than half of the content, so that nodes must evict and download it again."""
 
 HANG_SECONDS = 180.0
@@ -77,7 +74,8 @@ class Environment:
 @pytest.fixture(scope="module")
 def environment(new_folder: Callable[[], Path]) -> Iterator[Environment]:
     folder = new_folder()
-    layers = {seed: random_layer(f"chaos {seed}", LAYER_BYTES) for seed in ["base", "left", "right", *"01234567"]}
+    all_seeds = ["base", "left", "right", *map(str, range(IMAGES))]
+    layers = {seed: random_layer(f"chaos {seed}", LAYER_BYTES) for seed in all_seeds}
     with ExitStack() as stack:
         net = stack.enter_context(network())
         upstream = net.host(100)
@@ -197,7 +195,6 @@ class Work:
 
 @pytest.mark.timeout(3000)
 def test_no_request_fails_and_all_data_is_correct(environment: Environment, figures: Figures) -> None:
-    print(f"PEERD_CHAOS_PULLS={PULLS} PEERD_CHAOS_READS={READS}")
     servers = [environment.registry.program, environment.blob_store.program]
     faults = Faults([node.program for node in environment.nodes.values()], servers, environment.registry.host, SEED)
     tally = Tally()

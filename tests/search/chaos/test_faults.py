@@ -8,7 +8,7 @@ import pytest
 from tests.support.blob_store import BlobStore
 from tests.support.ports import listens
 
-pytestmark = pytest.mark.search
+pytestmark = pytest.mark.system
 
 
 def test_killed_blob_store_refuses_connections(blob_store: BlobStore) -> None:

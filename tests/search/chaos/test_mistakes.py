@@ -1,6 +1,5 @@
 """Unexpected exceptions anywhere in the event loops of two nodes: requests may fail, but no byte is wrong."""
 
-import os
 import random
 import signal
 import time
@@ -16,15 +15,16 @@ from tests.support import wire
 from tests.support.blob_store import BlobStore
 from tests.support.made import content, write
 from tests.support.nodes import INSECURE, Node, joining, start_node
+from tests.support.seeds import SEED, sized
 from tests.support.tables import Figures
 
 pytestmark = pytest.mark.search
 
-SECONDS = float(os.environ.get("PEERD_MISTAKES_SECONDS") or 15)
-"""120 with `make soak`."""
+SECONDS = sized(1, soak=120)
 
-FILES, FILE_BYTES = 30, (4 << 20) + 321
-CACHE = "40MiB"
+FILES = sized(9, soak=30)
+FILE_BYTES = (4 << 20) + 321
+CACHE = sized("12MiB", soak="40MiB")
 """A third of the content, so that nodes must evict and download it again."""
 
 CLIENTS_OF_A_NODE = 3
@@ -34,7 +34,7 @@ SLOW_SECONDS = 60
 """How much longer the test takes on a busy machine, until there were enough exceptions and correct responses."""
 
 
-def read_parts(node: Node, blob_store: BlobStore, seed: int, results: list[str], is_enough: Callable[[], bool]) -> None:
+def read_parts(node: Node, blob_store: BlobStore, seed: str, results: list[str], is_enough: Callable[[], bool]) -> None:
     """Read random ranges, and add each outcome to `results`. Wrong data raises AssertionError."""
     rng = random.Random(seed)
     while not is_enough():
@@ -98,7 +98,7 @@ def test_all_data_is_correct(
 
         with ThreadPoolExecutor() as threads:
             readers = [
-                threads.submit(read_parts, node, blob_store, 10 * client + number, results, is_enough)
+                threads.submit(read_parts, node, blob_store, f"{SEED} {number} {client}", results, is_enough)
                 for number, node in enumerate(nodes)
                 for client in range(CLIENTS_OF_A_NODE)
             ]

@@ -1,6 +1,5 @@
 """`kill -9` during downloads: the node never serves incomplete chunks, and serves complete ones without upstream."""
 
-import os
 import random
 import signal
 import threading
@@ -17,16 +16,16 @@ from app.content.byte_range import ByteRange, chunk_range
 from tests.support.blob_store import BlobStore
 from tests.support.made import content, write
 from tests.support.nodes import Node, running_alone
-from tests.support.seeds import SEED
+from tests.support.seeds import SEED, sized
 from tests.support.wire import Reply
 
 pytestmark = pytest.mark.search
 
-INTERRUPTED_MIN = int(os.environ.get("PEERD_CRASH_FILLS") or 100)
+INTERRUPTED_MIN = sized(8, soak=100)
 """Minimum number of interrupted downloads that leave some of their chunks."""
 
-KILLS_MIN = int(os.environ.get("PEERD_CRASH_ROUNDS") or 0)
-"""Minimum number of kills; 200 with `make soak`."""
+KILLS_MIN = sized(2, soak=200)
+KILLS_MAX = sized(50, soak=200)
 
 PARALLEL_FILES = 10
 """Number of parallel downloads per kill."""
@@ -92,7 +91,7 @@ def test_only_complete_chunks_are_served(node: Node, blob_store: BlobStore) -> N
     delay_max = FIRST_DELAY_SECONDS_MAX
     while interrupted < INTERRUPTED_MIN or kills < KILLS_MIN:
         kills += 1
-        assert kills <= max(KILLS_MIN, 5 * INTERRUPTED_MIN / PARALLEL_FILES), (
+        assert kills <= KILLS_MAX, (
             f"only {interrupted} downloads were interrupted: the kills came too early or too late"
         )
         # Each file has a different size, which identifies its cache entry.

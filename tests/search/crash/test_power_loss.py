@@ -28,12 +28,9 @@ from app.content.names import Name, Resolution
 from tests.content.core import pattern
 from tests.search.crash.disk import SECTOR_BYTES, Disk
 from tests.support.clock import Clock
+from tests.support.seeds import sized
 
-pytestmark = pytest.mark.search
-
-EXAMPLES = int(os.environ.get("PEERD_POWER_EXAMPLES") or 30)
-"""Number of hypothesis examples; 600 with `make soak`."""
-
+EXAMPLES = sized(8, soak=600)
 OUTCOMES = 5
 """Number of possible results that are checked for each power failure. The test continues with the last."""
 
@@ -352,4 +349,4 @@ async def test_interrupted_verification_is_completed(tmp_path: Path) -> None:
 
 logging.getLogger("app.content").setLevel(logging.CRITICAL)
 PowerLoss.TestCase.settings = settings(max_examples=EXAMPLES, stateful_step_count=40, deadline=None)
-TestPowerLoss = pytest.mark.timeout(2400)(PowerLoss.TestCase)
+TestPowerLoss = pytest.mark.search(pytest.mark.timeout(2400)(PowerLoss.TestCase))

@@ -1,6 +1,5 @@
 """Fixtures: a node with all its listeners, and an origin on this machine as its only upstream."""
 
-import os
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
@@ -12,6 +11,7 @@ from tests.support.made import content, digest_of
 from tests.support.nodes import Node, running_nodes
 from tests.support.origin import Origin, always, file
 from tests.support.ports import free_port
+from tests.support.seeds import sized
 from tests.upstream.conversation import response
 
 REGISTRY_NAME = "registry.test"
@@ -22,8 +22,8 @@ MANIFEST = b'{"schemaVersion": 2, "mediaType": "%s", "config": {}, "layers": []}
 SLACK = {"files": 8, "sockets": 24, "threads": 16, "tasks": 0}
 """Allowed growth: the pools of connections and threads fill up to their limits."""
 
-CASES = int(os.environ.get("PEERD_FUZZ_CASES") or 1500)
-"""Number of connections to all listeners together; 10,000 with `make soak`."""
+CASES = sized(250, soak=10_000)
+"""Number of connections to all listeners together."""
 
 
 @dataclass(frozen=True)

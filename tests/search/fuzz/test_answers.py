@@ -4,8 +4,6 @@ import pytest
 
 from tests.search.fuzz.answers import answers
 
-pytestmark = pytest.mark.search
-
 INTERIM = b"HTTP/1.1 100 Continue\r\n\r\n"
 HEAD = b"HTTP/1.1 200 OK\r\nContent-Length: 4\r\n\r\n"
 WHOLE = HEAD + b"<!do"

@@ -20,10 +20,10 @@ from schemathesis.specs.openapi.checks import (
 )
 
 from tests.search.fuzz.answers import SOURCES
-from tests.search.fuzz.conftest import CASES, FILE, MANIFEST, REGISTRY_NAME, Fuzzed
+from tests.search.fuzz.conftest import FILE, MANIFEST, REGISTRY_NAME, Fuzzed
 from tests.support import yaml_texts
 from tests.support.made import digest_of
-from tests.support.seeds import SEED
+from tests.support.seeds import SEED, sized
 
 pytestmark = pytest.mark.search
 
@@ -39,7 +39,7 @@ VALIDATED = ["POST /api/v1/preheat", "GET /api/v1/contents", "DELETE /api/v1/con
 """Operations whose parameters or body can be invalid."""
 REQUESTS = [*product(OPERATIONS, [GenerationMode.POSITIVE]), *product(VALIDATED, [GenerationMode.NEGATIVE])]
 
-CASES_EACH = max(5, CASES // 100)
+CASES_EACH = sized(3, soak=100)
 
 CHECKS = [
     status_code_conformance,

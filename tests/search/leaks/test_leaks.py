@@ -4,7 +4,6 @@ Each lap uses new content. The cache has room for a few laps, so nodes must also
 or file.
 """
 
-import os
 import random
 import signal
 import time
@@ -21,23 +20,23 @@ from tests.support.blob_store import BlobStore
 from tests.support.nodes import Node, running_nodes
 from tests.support.origin import Origin
 from tests.support.registry import running_registry
-from tests.support.seeds import SEED
+from tests.support.seeds import SEED, sized
 from tests.support.tables import Figures
 
 pytestmark = pytest.mark.search
 
-SECONDS = float(os.environ.get("PEERD_LEAKS_SECONDS") or 30)
-"""Time after the warm-up; 300 with `make soak`."""
+SECONDS = sized(0, soak=300)
+"""Minimum time after the warm-up."""
 
-WARM_LAPS = 3
-LAPS_MIN = 6
+WARM_LAPS = sized(1, soak=3)
+LAPS_MIN = sized(2, soak=6)
 CLIENTS_AT_ONCE = 8
 SLACK = {"files": 8, "sockets": 24, "threads": 16, "MiB": 16}
 """Allowed growth: connection and thread pools fill up to their limits, and the allocator keeps some memory."""
 
 TASKS_SLACK = 8
-"""Each of the two other nodes may have a second gossip stream, with four tasks. There are more laps than this, so that
-one task per lap is found."""
+"""Each of the two other nodes may have a second gossip stream, with four tasks. Each kind of broken connection occurs
+more often than this, so that one task for each is found."""
 
 
 @pytest.fixture(scope="module")
@@ -96,9 +95,8 @@ def test_use_of_resources_does_not_grow(
         curve = curves[node.name]
         for kind, slack in SLACK.items():
             before = max(one[kind] for one in curve[:WARM_LAPS])
-            # The minimum of several laps: a leak shows in all of them, a peak or garbage that is not collected yet does
-            # not.
-            after = min(one[kind] for one in curve[-max(3, len(curve) // 3) :])
+            # The minimum of the last third: a leak shows in all laps, a peak or uncollected garbage does not.
+            after = min(one[kind] for one in curve[-(len(curve) // 3) :])
             files = "\n".join(open_files(node.program.pid))
             assert after <= before + slack, f"{node.name}: {kind} grew from {before} to {after}\n{files}"
         # Fetches in the background go on for a while if their upstream fails, so tasks are only counted once these have

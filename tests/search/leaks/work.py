@@ -4,6 +4,7 @@ import random
 import socket
 import struct
 from collections.abc import Callable, Sequence
+from functools import partial
 from pathlib import Path
 from urllib.parse import quote
 
@@ -19,6 +20,7 @@ from tests.upstream.conversation import response
 LAYER_BYTES = 700_000
 FILE_BYTES = 3_000_000
 REGISTRY_NAME = "registry.test"
+BREAKS_OF_EACH_KIND = 5
 
 Job = Callable[[], None]
 
@@ -56,16 +58,14 @@ class Lap:
 
     def jobs(self, nodes: Sequence[Node]) -> list[Job]:
         """All requests for each node, in random order."""
+        breaks = (self.disconnect_during_a_request, self.disconnect_during_a_response, self.reset_during_a_response)
         jobs: list[Job] = []
         for node in nodes:
-            jobs += [lambda node=node: self.pull(node), lambda node=node: self.reset_during_a_response(node)]
-            spans = [self._span() for _ in range(12)]
-            jobs += [lambda node=node, span=span: self.read(node, *span) for span in spans]
-            jobs += [lambda node=node: self.read_parts(node), lambda node=node: self.disconnect_during_a_response(node)]
-            jobs += [lambda node=node: self.disconnect_during_a_request(node), lambda node=node: self.purge(node)]
+            jobs += [partial(job, node) for job in (self.pull, self.read_parts, self.purge)]
+            jobs += [partial(job, node) for job in breaks for _ in range(BREAKS_OF_EACH_KIND)]
+            jobs += [partial(self.read, node, *self._span()) for _ in range(12)]
             jobs += [
-                lambda node=node, target=target, answer=answer: self.use_a_failing_upstream(node, target, *answer)
-                for target, answer in self._failing.items()
+                partial(self.use_a_failing_upstream, node, target, *answer) for target, answer in self._failing.items()
             ]
         self._rng.shuffle(jobs)
         return jobs
