@@ -1,0 +1,33 @@
+# Each week: the long form of each search, with new seeds. The log has the seeds; docs/build.md says how to repeat one.
+name: soak
+
+on:
+  schedule:
+    - cron: "43 2 * * 6"
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+jobs:
+  make:
+    name: make ${{ matrix.target }}
+    strategy:
+      fail-fast: false
+      matrix:
+        target: [soak, histories]
+    runs-on: ubuntu-24.04
+    timeout-minutes: 300
+    # The same machine as in ci.yml.
+    container:
+      image: golang:1.26-bookworm
+      options: --privileged --init --volume /tmp
+    env:
+      PEERD_TEST_NEEDS: required # A test that lacks root or a program fails, instead of being skipped.
+    steps:
+      - run: apt-get update && apt-get install --yes --no-install-recommends bzip2 python3-venv
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - uses: mamba-org/setup-micromamba@v2
+      - run: make ${{ matrix.target }}
