@@ -14,6 +14,7 @@ import pytest
 from httpx import AsyncClient
 
 from tests.support.needs import installed
+from tests.support.traces import with_home
 
 CHROMIUM_OPTIONS = (
     "--headless",
@@ -113,6 +114,7 @@ def test_browser_without_network_displays_all_operations(served: Any, document: 
     profile = (f"--user-data-dir={tmp_path / 'profile'}", f"--log-net-log={log}")
     result = subprocess.run(
         [chromium, *CHROMIUM_OPTIONS, *profile, f"{served.origin}/docs#/mirror/get_blob"],
+        env=with_home(tmp_path),
         capture_output=True,
         text=True,
         timeout=120,

@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any
 
 from tests.compose.daemon import Daemon
-from tests.support.commands import completed
+from tests.support.commands import completed, skopeo_command
 from tests.support.needs import installed
 from tests.support.waiting import wait_until
 
@@ -102,9 +102,8 @@ class Project:
 
     def push(self, layout: Path, tag: str, name: str) -> None:
         """Push an image from a layout to the registry through its published port."""
-        skopeo = installed("skopeo", "skopeo")
         command = self.daemon.in_network(
-            skopeo, "copy", "--quiet", "--all", "--dest-tls-verify=false",
+            *skopeo_command(), "copy", "--quiet", "--all", "--dest-tls-verify=false",
             f"oci:{layout}:{tag}", f"docker://{REGISTRY_PUBLISHED}/{name}",
         )  # fmt: skip
         run = completed(command, timeout=120)

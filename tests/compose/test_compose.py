@@ -1,6 +1,7 @@
 """The image and docker-compose.yml, with a real Docker daemon."""
 
 import json
+import shlex
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
@@ -11,6 +12,7 @@ from tests.compose.daemon import Daemon, building, images_folder, serving
 from tests.compose.project import NODES, PROMETHEUS_PUBLISHED, REGISTRY_PUBLISHED, ROOT, Project
 from tests.docs.consoles import lines_for
 from tests.metrics.prometheus import alerts
+from tests.support.commands import skopeo_command
 from tests.support.needs import installed, need_root
 from tests.support.oci import Image, make_image
 
@@ -62,6 +64,7 @@ def test_images_are_shared_while_nodes_come_and_go(project: Project, images: lis
     first, second = images
     project.replace("docker://docker.io/library/nginx", f"oci:{first.layout}:{first.tag}")
     project.replace("registry.example", REGISTRY_PUBLISHED)
+    project.replace("skopeo", shlex.join(skopeo_command()))
     lines = lines_for("tests/compose/test_compose.py")
     up, push, pull_first, pull_second, scale, down = (line.text for line in lines if line.page == "docs/first-steps.md")
     project.run_in_terminal(up)

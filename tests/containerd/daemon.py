@@ -44,6 +44,8 @@ snapshotter = "overlayfs"
 _CRI_PLUGIN = "io.containerd.grpc.v1.cri"
 # It would listen on the same socket in each containerd of this machine.
 _NRI_PLUGIN = "io.containerd.nri.v1.nri"
+# It would create /opt/containerd.
+_OPT_PLUGIN = "io.containerd.internal.v1.opt"
 
 
 class Containerd:
@@ -85,7 +87,7 @@ class Containerd:
 
         Files in `conf.d` are imported.
         """
-        disabled = [_NRI_PLUGIN] if cri else [_NRI_PLUGIN, _CRI_PLUGIN]
+        disabled = [_NRI_PLUGIN, _OPT_PLUGIN] if cri else [_NRI_PLUGIN, _OPT_PLUGIN, _CRI_PLUGIN]
         self.config.write_text(_CONFIG.format(version=version, folder=self.folder, disabled=disabled) + cri)
 
     def config_without_files(self) -> Path:

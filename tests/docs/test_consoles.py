@@ -17,7 +17,7 @@ from tests.conftest import Cluster
 from tests.docs.consoles import Line, lines, lines_for
 from tests.docs.markdown import ROOT
 from tests.docs.reader import own_namespaces, reader_environ
-from tests.support.commands import completed
+from tests.support.commands import completed, skopeo
 from tests.support.forked import search_path
 from tests.support.needs import installed
 from tests.support.oci import make_image
@@ -107,8 +107,7 @@ def test_preheat_pull_and_purge(registry: Registry, cluster: Cluster, new_folder
     folder = new_folder()
     image = make_image(folder / "image", {"amd64": [5 * MIB], "arm64": [5 * MIB]})
     pushed = f"docker://{registry.netloc}/library/alpine:3.20"
-    skopeo = installed("skopeo", "skopeo")
-    run(f"{skopeo} copy --all --dest-tls-verify=false oci:{image.layout}:{image.tag} {pushed}", folder)
+    skopeo("copy", "--all", "--dest-tls-verify=false", f"oci:{image.layout}:{image.tag}", pushed)
     nodes = cluster(2, "--registry", f"docker.io={registry.url}")
     preheat, pull, to_layout, purge, status = [line.text for line in ON_A_NODE]
 
@@ -142,14 +141,13 @@ def test_certificate_can_be_reissued(tmp_path: Path) -> None:
 
 @pytest.mark.system
 def test_hosts_restore(tmp_path: Path) -> None:
-    """The commands see another folder as `/etc/containerd`, so that this machine's files do not change."""
-    installed("containerd", "containerd")  # Its package creates the folder.
-    own = tmp_path / "certs.d" / "ghcr.io" / "hosts.toml"
+    """The commands see another folder as `/etc`, so that this machine's files do not change."""
+    own = tmp_path / "containerd" / "certs.d" / "ghcr.io" / "hosts.toml"
     own.parent.mkdir(parents=True)
     own.write_text('# mine\nserver = "https://ghcr.example"\n')
     folder = "/etc/containerd/certs.d"
     commands = [
-        "mount --bind . /etc/containerd",
+        "mount --bind . /etc",
         f"peerd hosts install --hosts ghcr.io --hosts docker.io --hosts-dir {folder}",
         f"peerd hosts show --hosts-dir {folder}",
         only("hosts restore").text,
@@ -157,4 +155,4 @@ def test_hosts_restore(tmp_path: Path) -> None:
     output = run("\n".join(commands), tmp_path, around=own_namespaces())
     assert f"{folder}/docker.io/hosts.toml: peerd is the first host" in output
     assert own.read_text() == '# mine\nserver = "https://ghcr.example"\n'
-    assert not (tmp_path / "certs.d" / "docker.io").exists()
+    assert not (tmp_path / "containerd" / "certs.d" / "docker.io").exists()

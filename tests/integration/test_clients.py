@@ -12,13 +12,14 @@ from tempfile import TemporaryDirectory
 
 import pytest
 
-from tests.support.commands import output_of, skopeo
+from tests.support.commands import output_of, skopeo, skopeo_command
 from tests.support.conda_programs import conda_folder
 from tests.support.needs import installed, need_root
 from tests.support.nodes import AtLeast, Node, running_alone
 from tests.support.oci import Image, blobs_of, make_image
 from tests.support.ports import free_port
 from tests.support.registry import Registry, running_registry
+from tests.support.traces import discarding_changes
 
 pytestmark = pytest.mark.system
 
@@ -46,13 +47,12 @@ class Client:
         )
 
     def skopeo(self, *arguments: str | Path) -> str:
-        files = ("--policy", self.folder / "policy.json", "--registries-conf", self.folder / "registries.conf")
-        return self.run(installed("skopeo", "skopeo"), *files, *arguments)
+        return self.run(*skopeo_command(), "--registries-conf", self.folder / "registries.conf", *arguments)
 
     def podman(self, *arguments: str | Path) -> str:
         need_root()  # Rootless Podman depends on how the machine and the user are set up.
         storage = ("--root", self.folder / "root", "--runroot", self.folder / "run", "--storage-driver", "vfs")
-        return self.run(installed("podman", "podman"), *storage, *arguments)
+        return self.run(*discarding_changes("/etc", "/var/lib"), installed("podman", "podman"), *storage, *arguments)
 
 
 @pytest.fixture

@@ -16,6 +16,7 @@ from typing import Any
 import pytest
 
 from tests.support.needs import installed
+from tests.support.traces import with_home
 from tests.support.waiting import wait_until
 
 SECONDS_MAX = 60.0
@@ -168,6 +169,7 @@ def running_browser(folder: Path) -> Iterator[Browser]:
         process = subprocess.Popen(
             ["bash", "-c", f'exec "$@" 3<&{browser_input} 4>&{browser_output}', "chromium", *command],
             pass_fds=(browser_input, browser_output),
+            env=with_home(folder),
             stdin=subprocess.DEVNULL,
             stdout=log,
             stderr=log,

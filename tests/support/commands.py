@@ -6,6 +6,7 @@ from pathlib import Path
 from typing import Any
 
 from tests.support.needs import installed
+from tests.support.traces import discarding_changes
 
 
 def completed(command: Sequence[str | Path], **options: Any) -> subprocess.CompletedProcess[str]:
@@ -20,5 +21,10 @@ def output_of(command: Sequence[str | Path], **options: Any) -> str:
     return result.stdout
 
 
+def skopeo_command() -> list[str]:
+    """Runs skopeo without the machine's policy, and without adding to its list of known blobs."""
+    return [*discarding_changes("/var/lib"), installed("skopeo", "skopeo"), "--insecure-policy"]
+
+
 def skopeo(*arguments: str) -> str:
-    return output_of([installed("skopeo", "skopeo"), "--insecure-policy", *arguments], timeout=200)
+    return output_of([*skopeo_command(), *arguments], timeout=200)

@@ -42,7 +42,7 @@ class Client:
         if self.endpoint is not None:
             # Without this machine's settings, to test the defaults that users get.
             environment = {name: value for name, value in os.environ.items() if not name.startswith("HF_")}
-            environment |= {"HF_ENDPOINT": self.endpoint, "HF_HOME": str(self.home)}
+            environment |= {"HF_ENDPOINT": self.endpoint, "HF_HOME": str(self.home), "XDG_CACHE_HOME": str(self.home)}
             # The command asks a registry for its newest version otherwise.
             environment |= {"HF_HUB_DISABLE_UPDATE_CHECK": "1", "HF_HUB_DISABLE_TELEMETRY": "1"}
         if self.is_old:
