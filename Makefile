@@ -7,6 +7,8 @@ SHELL := /bin/sh
 PYTHON ?= python3
 VENV := .venv
 BIN := $(VENV)/bin
+# The programs, images and models of tests.
+CACHE := $(or $(XDG_CACHE_HOME),$(HOME)/.cache)/peerd-tests
 # Arguments for the programs: make demo DEMO="--nodes 5 --keep", make test TESTS="tests/cli -k pull"
 DEMO ?=
 TESTS ?= tests bench/tests
@@ -23,38 +25,39 @@ NEW_SEED := $(strip $(shell od -An -N4 -tu4 /dev/urandom))
 export PYTHONDONTWRITEBYTECODE :=
 
 PYTEST := $(BIN)/python -m pytest --numprocesses $(JOBS) --dist loadfile --no-loadscope-reorder
-PIP_INSTALL := $(BIN)/python -m pip install --quiet --disable-pip-version-check
+PIP_INSTALL := $(BIN)/python -m pip install --quiet --no-cache-dir --disable-pip-version-check
 UV := $(BIN)/uv
-UV_INSTALL := scripts/like_pip.sh $(BIN)/python $(UV) pip install --quiet --python $(BIN)/python
+UV_INSTALL := scripts/like_pip.sh $(BIN)/python $(UV) pip install --quiet --cache-dir '$(CACHE)/uv' --python $(BIN)/python
 
-.PHONY: help venv demo check test test-packages test-go test-conda test-collection soak compare compare-with-faults histories histories-with-faults bench lint generate check-generated lock audit check-versions check-arm64 check-workflows release sign clean
+.PHONY: help venv demo on-linux check test test-programs test-tiers test-collection soak compare compare-with-faults histories histories-with-faults bench lint generate check-generated lock audit check-versions check-arm64 check-workflows release sign clean clean-cache
 
 help:  ## List the targets
 	@awk -F ':.*## ' '/^[a-z][a-z0-9-]*:.*## / {printf "  make %-21s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
 
 venv: $(VENV)/.installed-dev  ## Create .venv with all development tools
 
-demo: $(VENV)/.installed-run  ## Run three nodes on this machine, and show where their bytes come from
+demo: on-linux $(VENV)/.installed-run  ## Run three nodes on this machine, and show where their bytes come from
 	@$(BIN)/peerd demo $(DEMO)
 	@echo "Next: \`make demo DEMO=--keep\` keeps the nodes running, each with a web page."
+
+on-linux:
+	@test "$$(uname -s)" = Linux || { \
+		echo "The demo needs Linux, and this is $$(uname -s). Use docker-compose instead: docs/first-steps.md#docker-compose" >&2; \
+		exit 1; }
 
 check: lint  ## Run lint and the unit tests, which need no root, no network and no other programs
 	$(PYTEST) -m "not system and not search" $(TESTS)
 
 test:  ## Run everything that CI runs: lint, the check of generated code and all tests that this machine can run
-	$(MAKE) --jobs --output-sync --no-print-directory test-packages test-go test-conda test-collection lint check-generated
-	$(PYTEST) $(TESTS)
+	@echo "This adds files to the clone and to $(CACHE), and installs nothing else. \`make clean clean-cache\` removes them."
+	@$(MAKE) --jobs --no-print-directory test-programs test-tiers
 
-test-packages:
-	scripts/test_requirements.sh
+test-programs:  ## Download the programs that tests and benchmarks need into the tests' cache
+	@scripts/test_programs.sh
 
-# With a low priority, because it can use all cores, and the other steps only one each.
-test-go:
-	nice scripts/go_programs.sh containerd oras
-
-test-conda:
-	scripts/conda_programs.sh ollama llama.cpp kubernetes-server etcd crane oras
-	scripts/npm_programs.sh azurite
+# Only tests that need a program wait for test-programs. Some run make, which must not take part in this one's jobs.
+test-tiers: test-collection lint check-generated
+	MAKEFLAGS= $(PYTEST) $(TESTS)
 
 # Compiles the tests and their imports once, while lint runs. Otherwise each test process would do that.
 # The real run reports errors.
@@ -64,7 +67,8 @@ test-collection: $(VENV)/.installed-dev
 # The environment takes precedence; docs/build.md has an example.
 soak: export PEERD_TEST_SEED ?= $(NEW_SEED)
 soak: $(VENV)/.installed-transformers  ## Run the long form of each search with a new seed, which takes hours
-	scripts/test_requirements.sh python3-torch
+	scripts/test_programs.sh
+	scripts/debian_programs.sh python3-torch
 	PEERD_TEST_SOAK=1 $(BIN)/python -m pytest --verbose --hypothesis-seed=$(PEERD_TEST_SEED) $(SOAK)
 
 compare: $(VENV)/.installed-dev  ## Compare pulls and overlaybd's reads with and without peerd for 300 new seeds
@@ -147,6 +151,9 @@ sign:  ## Sign the image, the chart and the checksums of the last `make release`
 
 clean:  ## Remove .venv and the files that tools create
 	rm -rf $(VENV) .mypy_cache .ruff_cache .pytest_cache .hypothesis build dist
+
+clean-cache:  ## Remove the programs, images and models that tests have downloaded
+	rm -rf --one-file-system '$(CACHE)'
 
 # Checked each time, and created again if it is unusable: Python's venv module was incomplete, an installation was interrupted, the clone was
 # moved, or its Python was removed. Otherwise the file is not changed, so nothing is installed again.

@@ -1,7 +1,6 @@
 """Starts and stops the servers of benchmarks, and measures their CPU time and memory."""
 
 import os
-import shutil
 import socket
 import subprocess
 import sys
@@ -9,6 +8,8 @@ import time
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
+
+from tests.support.needs import installed
 
 NGINX = """
 worker_processes 1; daemon off; pid {folder}/nginx.pid; error_log {folder}/error.log; worker_rlimit_nofile 8192; user root;
@@ -60,7 +61,7 @@ def running(command: Sequence[str | Path], port: int) -> Iterator[subprocess.Pop
 @contextmanager
 def running_nginx(folder: Path, port: int, servers: str) -> Iterator[subprocess.Popen[bytes]]:
     """Run nginx with one worker for `folder/files`. `servers` are its `server` blocks; one must listen at `port`."""
-    nginx = shutil.which("nginx") or "/usr/sbin/nginx"
+    nginx = installed("nginx", "nginx-light")
     if not Path(nginx).exists():
         raise Missing("nginx is missing: apt-get install nginx-light")
     for name in ("files", "t"):

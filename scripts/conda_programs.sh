@@ -36,7 +36,8 @@ install() {
     [ ! -f "$1/.complete" ] || return 0
     echo "Installing $2 into $1" >&2
     rm -rf "$1"
-    timeout 600 micromamba create --yes --quiet --prefix "$1" --override-channels --channel conda-forge "$2" >&2 || return 1
+    MAMBA_ROOT_PREFIX=$cache/conda CONDA_PKGS_DIRS=$cache/conda/pkgs XDG_CACHE_HOME=$cache/conda \
+        timeout 600 micromamba create --yes --quiet --prefix "$1" --override-channels --channel conda-forge "$2" >&2 || return 1
     touch "$1/.complete"
 }
 

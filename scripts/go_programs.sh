@@ -28,9 +28,15 @@ install() {
     flock 9
     [ ! -d "$1" ] || return 0
     echo "Building $1, which takes some minutes once" >&2
+    # Go's usual caches would keep gigabytes that nothing needs again, so this build has its own.
     # Without inlining and debug information, and with rarer garbage collections, the compiler needs 40 % less time.
     # shellcheck disable=SC2086 # a list of words
-    GOBIN=$1.part GOGC=400 CGO_ENABLED=0 go install -gcflags='all=-l -dwarf=false' -ldflags='-s -w' $2 || return 1
+    if ! GOPATH=$1.go GOMODCACHE=$1.go/modules GOCACHE=$1.go/build GOBIN=$1.part GOGC=400 CGO_ENABLED=0 \
+        go install -modcacherw -gcflags='all=-l -dwarf=false' -ldflags='-s -w' $2 2>"$1.log"; then
+        grep -v '^go: downloading' "$1.log" >&2
+        return 1
+    fi
+    rm -rf "$1.go" "$1.log"
     mv "$1.part" "$1"
 }
 

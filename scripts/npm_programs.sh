@@ -16,7 +16,7 @@ install() {
     echo "Installing $1" >&2
     rm -rf "$1.part"
     cp -R "$2" "$1.part" || return 1
-    (cd "$1.part" && timeout 600 npm ci --ignore-scripts --no-audit --no-fund --loglevel error >&2) || return 1
+    (cd "$1.part" && timeout 600 npm ci --cache "$cache/npm" --ignore-scripts --no-audit --no-fund --loglevel error >&2) || return 1
     mv "$1.part" "$1"
 }
 

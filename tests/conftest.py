@@ -139,6 +139,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 def pytest_configure(config: pytest.Config) -> None:
     for marker in tiers.MARKERS:
         config.addinivalue_line("markers", marker)
+    config.pluginmanager.register(tiers.Progress(config))
     config.addinivalue_line("markers", "internet: downloads a model, an image or packages from outside this machine")
     # A script that starts tests in the background makes them and all their children ignore SIGINT.
     signal.signal(signal.SIGINT, signal.default_int_handler)
@@ -181,7 +182,10 @@ def pytest_xdist_make_scheduler(config: pytest.Config, log: object) -> tiers.ByT
 
 @pytest.hookimpl(wrapper=True, tryfirst=True)
 def pytest_runtest_protocol(item: pytest.Item) -> Generator[None, object, object]:
+    """Comes first, so that the wait for programs does not count against a test's time-out."""
     needs.is_unit_test = tiers.tier_of(item) is tiers.Tier.UNIT
+    if not needs.is_unit_test:
+        needs.wait_for_programs()
     return (yield)
 
 

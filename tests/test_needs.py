@@ -36,15 +36,15 @@ def test_conda():
 
 @pytest.fixture
 def bare_machine(tmp_path: Path) -> dict[str, str]:
-    """Environment variables of a machine without dpkg, Go, micromamba and cached programs."""
+    """Environment variables of a machine without Go, micromamba and cached programs."""
     (tmp_path / "bin").mkdir()
     (tmp_path / "bin" / "cut").symlink_to(str(shutil.which("cut")))
     return {"PATH": str(tmp_path / "bin"), "HOME": str(tmp_path), "PYTHONPATH": str(ROOT), "COLUMNS": "200"}
 
 
-def run_tests(folder: Path, environment: dict[str, str]) -> subprocess.CompletedProcess[str]:
+def run_tests(folder: Path, environment: dict[str, str], tests: str = TESTS) -> subprocess.CompletedProcess[str]:
     (folder / "some").mkdir()
-    (folder / "some" / "test_some.py").write_text(TESTS)
+    (folder / "some" / "test_some.py").write_text(tests)
     command = [sys.executable, "-m", "pytest", "-p", "tests.conftest", "--rootdir", folder, "some"]
     environment = environment | {"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
     return completed(command, cwd=folder, env=environment)
@@ -65,6 +65,7 @@ def test_nothing_is_skipped_in_ci(tmp_path: Path, bare_machine: dict[str, str]) 
     assert " 5 failed in " in run_tests(tmp_path, bare_machine | variables).stdout
 
 
-def test_make_test_starts_without_dpkg(bare_machine: dict[str, str]) -> None:
-    run = subprocess.run([ROOT / "scripts/test_requirements.sh"], env=bare_machine, capture_output=True, check=False)
-    assert run.returncode == 0, run.stderr
+def test_unit_test_cannot_need_anything(tmp_path: Path, bare_machine: dict[str, str]) -> None:
+    run = run_tests(tmp_path, bare_machine, TESTS.replace("pytestmark = pytest.mark.system", ""))
+    assert " 5 failed in " in run.stdout
+    assert "A unit test cannot use root: mark it with @pytest.mark.system" in run.stdout

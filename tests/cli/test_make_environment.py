@@ -10,6 +10,8 @@ from pathlib import Path
 import pip
 import pytest
 
+from tests.support.commands import completed
+
 pytestmark = pytest.mark.system
 
 ROOT = Path(__file__).parents[2]
@@ -97,3 +99,14 @@ def test_uv_gets_the_settings_of_pip(tmp_path: Path, variables: dict[str, str], 
         text=True,
     )
     assert output.splitlines() == [index, "/our CAs.pem", "90"]
+
+
+def test_demo_on_another_system_points_to_docker_compose(tmp_path: Path) -> None:
+    shutil.copy(ROOT / "Makefile", tmp_path)
+    (tmp_path / "uname").write_text("#!/bin/sh\necho Darwin\n")
+    (tmp_path / "uname").chmod(0o755)
+    result = completed(["make", "demo"], cwd=tmp_path, env={"PATH": f"{tmp_path}:{os.environ['PATH']}"})
+    assert result.returncode != 0
+    assert "The demo needs Linux, and this is Darwin" in result.stderr
+    assert "docker-compose" in result.stderr
+    assert not (tmp_path / ".venv").exists()

@@ -22,11 +22,13 @@ import pytest
 
 from tests.containerd.network import Host, network
 from tests.support.commands import completed
-from tests.support.needs import installed, need_root
+from tests.support.needs import CACHE, installed, need_root
 from tests.support.program import Program, running
+from tests.support.traces import discarding_changes
 
 CALL_SECONDS_MAX = 120
 UNUSED_IMAGES_KEPT = "168h"
+FOR_BUILDS = ("--bridge=none", "--iptables=false", "--ip6tables=false", "--ip-forward=false")
 
 
 @dataclass(frozen=True)
@@ -42,7 +44,12 @@ class Daemon:
 
         They select Docker's classic builder, which every version has.
         """
-        mine = {"DOCKER_HOST": f"unix://{self.socket}", "DOCKER_BUILDKIT": "0", "COMPOSE_DOCKER_CLI_BUILD": "0"}
+        mine = {
+            "DOCKER_HOST": f"unix://{self.socket}",
+            "DOCKER_CONFIG": str(self.socket.with_name("client")),
+            "DOCKER_BUILDKIT": "0",
+            "COMPOSE_DOCKER_CLI_BUILD": "0",
+        }
         return os.environ | mine | more
 
     def docker(self, *arguments: str, seconds_max: float = CALL_SECONDS_MAX) -> str:
@@ -88,7 +95,7 @@ class Daemon:
 @contextmanager
 def images_folder() -> Iterator[Path]:
     """The daemon's data folder, locked for this test run."""
-    cache = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "peerd-tests" / "docker"
+    cache = CACHE / "docker"
     cache.mkdir(parents=True, exist_ok=True)
     with (cache / "lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
@@ -98,9 +105,7 @@ def images_folder() -> Iterator[Path]:
 @contextmanager
 def building(images: Path) -> Iterator[Daemon]:
     """Run a daemon for builds within this block."""
-    with running_daemon(
-        images, None, "--bridge=none", "--iptables=false", "--ip6tables=false", "--ip-forward=false"
-    ) as daemon:
+    with running_daemon(images, None, *FOR_BUILDS) as daemon:
         daemon.tidy()
         yield daemon
 
@@ -125,6 +130,10 @@ def running_daemon(images: Path, host: Host | None, *options: str) -> Iterator[D
         configuration.write_text("{}")  # Instead of this machine's configuration.
         command = [
             "unshare", "--pid", "--mount-proc", "--fork", "--kill-child", "--",
+            # It would use the machine's containerd if it saw that socket in /run.
+            *discarding_changes("/etc", "/opt"),
+            # Without a bridge it would delete docker0, which belongs to the machine's Docker.
+            *(("setpriv", "--bounding-set=-net_admin") if "--bridge=none" in options else ()),
             dockerd,
             f"--host=unix://{socket}",
             f"--config-file={configuration}",

@@ -10,7 +10,7 @@ import pytest
 
 from app.containerd.config import Release
 from tests.support.go_programs import folder_of
-from tests.support.needs import installed, need_root, unavailable
+from tests.support.needs import UNPACKED, installed, need_root
 
 
 @dataclass(frozen=True)
@@ -40,9 +40,7 @@ class Programs:
     @classmethod
     @cache
     def find(cls, path: str) -> "Programs":
-        containerd = shutil.which("containerd", path=path)
-        if containerd is None or shutil.which("ctr", path=path) is None:
-            unavailable("containerd is not installed: install it (on Debian, the package containerd)")
+        containerd = shutil.which("containerd", path=path) or installed("containerd", "containerd")
         installed("runc", "runc")
         version = subprocess.run([containerd, "--version"], capture_output=True, text=True, check=True, timeout=30)
         release = Release.parse(version.stdout.split()[2])
@@ -53,7 +51,7 @@ class Programs:
 def containerd_1() -> Programs:
     """Debian's package."""
     need_root()
-    return Programs.find(os.environ["PATH"])
+    return Programs.find(f"{UNPACKED}:{os.environ['PATH']}")
 
 
 def containerd_2() -> Programs:

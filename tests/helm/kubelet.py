@@ -19,8 +19,9 @@ from tests.containerd.network import Host
 from tests.helm.chart import Document, containers
 from tests.support.commands import completed
 from tests.support.forked import search_path
+from tests.support.needs import UNPACKED
 
-_PATH = "/usr/sbin:/usr/bin:/sbin:/bin"
+_PATH = f"/usr/sbin:/usr/bin:/sbin:/bin:{UNPACKED}"
 _SECONDS = 60
 
 

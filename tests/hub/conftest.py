@@ -1,6 +1,5 @@
 """Three nodes with a simulated hub."""
 
-import os
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from functools import partial
@@ -11,6 +10,7 @@ import pytest
 from tests.support.forked import forked_peerd
 from tests.support.hub import Hub, running_hub
 from tests.support.hub_client import Client, ClientError, contents
+from tests.support.needs import CACHE
 from tests.support.nodes import Node, running_nodes, wait_until_agreed
 
 REAL_MODEL = "sentence-transformers/all-MiniLM-L6-v2"
@@ -80,7 +80,7 @@ def client(tmp_path: Path) -> Callable[..., Client]:
 @pytest.fixture(scope="session")
 def real_model() -> dict[str, bytes]:
     """The files of `sentence-transformers/all-MiniLM-L6-v2`, downloaded once from the Hugging Face Hub."""
-    home = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "peerd-tests" / "hub"
+    home = CACHE / "hub"
     wanted = ["*.json", "*.txt", "model.safetensors"]
     try:
         folder = Client(None, home).call("snapshot_download", repo_id=REAL_MODEL, allow_patterns=wanted)

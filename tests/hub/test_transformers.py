@@ -13,11 +13,11 @@ import pytest
 
 from tests.hub.conftest import REAL_MODEL, TOKEN, preheated_without_hub
 from tests.support.hub_client import Client
+from tests.support.needs import installed
 
 pytestmark = pytest.mark.system
 
 PACKAGES = Path(sys.prefix) / "transformers"
-PYTHON = "/usr/bin/python3"
 PROGRAM = """
 import json, sys, torch
 from transformers import AutoModel, AutoTokenizer
@@ -34,7 +34,11 @@ def load(client: Client) -> tuple[float, float]:
     """The similarity of the first two texts, and of the first and the last."""
     environment = client.environment | {"PYTHONPATH": str(PACKAGES)}
     run = subprocess.run(
-        [PYTHON, "-c", PROGRAM, REAL_MODEL], env=environment, capture_output=True, text=True, check=False
+        [installed("python3-with-torch", "python3-torch"), "-c", PROGRAM, REAL_MODEL],
+        env=environment,
+        capture_output=True,
+        text=True,
+        check=False,
     )
     assert run.returncode == 0, run.stderr
     similar, different = json.loads(run.stdout.splitlines()[-1])

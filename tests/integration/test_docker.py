@@ -3,6 +3,7 @@
 The daemon, the node and a registry that replaces Docker Hub run on a separate host without access to other networks.
 """
 
+import shutil
 import subprocess
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
@@ -10,11 +11,13 @@ from pathlib import Path
 
 import pytest
 
-from tests.compose.daemon import Daemon, running_daemon
+from tests.compose.daemon import FOR_BUILDS, Daemon, running_daemon
 from tests.containerd.fleet import HostedNode, RegistryHost, running_registry_host
 from tests.containerd.network import network
+from tests.support.commands import output_of
 from tests.support.forked import forked_peerd
-from tests.support.nodes import AtLeast, end_node
+from tests.support.needs import UNPACKED
+from tests.support.nodes import NO_CONTAINERD, AtLeast, end_node
 from tests.support.oci import OciImage, build_image
 
 pytestmark = pytest.mark.system
@@ -47,6 +50,7 @@ def site(new_folder: Callable[[], Path]) -> Iterator[Site]:
             *("--http-addr", "127.0.0.1:5001", "--membership", "static"),
             *("--cache-dir", str(folder / "cache"), "--drain-timeout", "2s"),
             *("--registry", f"docker.io={hub.url}"),
+            *NO_CONTAINERD,
         )
         node = HostedNode.start("node", host, [forked_peerd(), "serve", *options], folder / "peerd.log", 5001)
         try:
@@ -67,13 +71,22 @@ def test_docker_pulls_through_registry_mirrors(site: Site) -> None:
 def test_buildkit_pulls_through_registry_mirrors(site: Site, tmp_path: Path) -> None:
     site.publish("base")
     (tmp_path / "Dockerfile").write_text("FROM base:1\nLABEL built=yes\n")
+    # The client of the daemon's packages: a newer one that was added on its own lacks the plug-in for BuildKit.
+    client = shutil.which("docker", path=f"{UNPACKED}:/usr/bin") or "docker"
     with site.node.counting("peerd_served_bytes_total", AtLeast(LAYER_BYTES + 1)):
-        # The full path, because newer clients do not include BuildKit and require a plug-in.
         subprocess.run(
-            ["/usr/bin/docker", "build", "--quiet", "--output", f"type=local,dest={tmp_path / 'out'}", tmp_path],
+            [client, "build", "--quiet", "--output", f"type=local,dest={tmp_path / 'out'}", tmp_path],
             check=True,
             timeout=120,
             env=site.docker.environment(DOCKER_BUILDKIT="1"),
         )
         (file,) = (tmp_path / "out").iterdir()
         assert file.stat().st_size == LAYER_BYTES
+
+
+def test_daemon_for_builds_leaves_the_bridge_of_the_machines_docker(tmp_path: Path) -> None:
+    with network() as net:
+        machine = net.host(1)
+        output_of(machine.command("ip", "link", "add", "docker0", "type", "bridge"))
+        with running_daemon(tmp_path, machine, *FOR_BUILDS):
+            assert "docker0" in output_of(machine.command("ip", "link"))

@@ -4,19 +4,31 @@ A test that lacks something is skipped, and the end of the run lists the reasons
 in CI, it fails instead.
 """
 
+import fcntl
 import os
 import shutil
 import subprocess
 from collections import defaultdict
+from contextlib import suppress
 from functools import cache
 from pathlib import Path
 from typing import NoReturn
 
 import pytest
 
+CACHE = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "peerd-tests"
+"""All that tests download or build, and keep for later runs. `make clean-cache` removes it."""
+
+UNPACKED = CACHE / "debian" / "bin"
+"""Programs that the machine lacks, or has in another version (scripts/debian_programs.sh)."""
+
 _SCRIPTS = Path(__file__).parents[2] / "scripts"
 _USERS_ENVIRONMENT = dict(os.environ)
 """Installations need the user's proxies and CAs, which tests replace."""
+
+# Programs start other programs. This comes last, so that the machine's Docker runs with the machine's containerd.
+if str(UNPACKED) not in os.get_exec_path():
+    os.environ["PATH"] = os.pathsep.join([*os.get_exec_path(), str(UNPACKED)])
 
 is_unit_test = False
 """Whether the running test has declared no other tier. It must then need nothing."""
@@ -53,9 +65,9 @@ def need_user_namespaces() -> None:
 def installed(program: str, package: str) -> str:
     """The path of a program that comes with this Debian package."""
     _check_tier(program)
-    found = shutil.which(program, path=f"{os.environ.get('PATH', os.defpath)}:/usr/sbin:/sbin")
+    found = shutil.which(program, path=f"{UNPACKED}:{os.environ['PATH']}:/usr/sbin:/sbin")
     if found is None:
-        unavailable(f"{program} is not installed: install it (on Debian, the package {package})")
+        unavailable(f"{program} is missing: run `make test-programs`, or install it (on Debian, the package {package})")
     return found
 
 
@@ -67,6 +79,13 @@ def installed_by(script: str, name: str) -> Path:
     if not run.stdout:
         unavailable(run.stderr.splitlines()[-1])
     return Path(run.stdout.strip())
+
+
+@cache
+def wait_for_programs() -> None:
+    """Wait for the end of scripts/test_programs.sh, which `make test` runs next to the unit tests."""
+    with suppress(FileNotFoundError), (CACHE / "programs.lock").open() as lock:
+        fcntl.flock(lock, fcntl.LOCK_SH)
 
 
 def _check_tier(need: str) -> None:

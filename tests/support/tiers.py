@@ -4,7 +4,9 @@ A run is one process of pytest for all tiers. So the tests are collected once, n
 there is one summary.
 """
 
+import time
 from collections import Counter
+from collections.abc import Generator
 from enum import IntEnum
 from itertools import groupby
 from pathlib import Path
@@ -63,3 +65,52 @@ class ByTierAndFile(LoadScopeScheduling):
                 names = list(tests)
                 self._scopes |= dict.fromkeys(names, names[0])
         return self._scopes[nodeid]
+
+
+class Progress:
+    """A plugin that names each failed test at once, and gives a tier's result as soon as that tier has ended."""
+
+    def __init__(self, config: pytest.Config) -> None:
+        self._config = config
+        self._began = time.monotonic()
+        self._sizes: Counter[Tier] = Counter()
+        self._ended: Counter[Tier] = Counter()
+        self._failed: dict[Tier, set[str]] = {tier: set() for tier in Tier}
+        self._results: dict[Tier, str] = {}
+
+    def pytest_collection_finish(self, session: pytest.Session) -> None:
+        self._sizes.update(map(tier_of, session.items))
+
+    @pytest.hookimpl(wrapper=True)
+    def pytest_runtest_makereport(self, item: pytest.Item) -> Generator[None, pytest.TestReport, pytest.TestReport]:
+        """The process that prints has collected no tests, so each report tells it the tier and that tier's size."""
+        report = yield
+        report.tier = tier_of(item).name
+        report.tier_size = self._sizes[tier_of(item)]
+        return report
+
+    @pytest.hookimpl(trylast=True)
+    def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
+        if not hasattr(report, "tier"):  # A crashed process made no report.
+            return
+        tier = Tier[report.tier]
+        if report.failed and report.nodeid not in self._failed[tier]:
+            self._failed[tier].add(report.nodeid)
+            self._print(f"failed: {report.nodeid}")
+        if report.when == "teardown":
+            self._ended[tier] += 1
+            if self._ended[tier] == report.tier_size:
+                result = f"{len(self._failed[tier])} of {report.tier_size} failed"
+                seconds = time.monotonic() - self._began
+                self._results[tier] = f"{tier.name.lower()} tests: {result}, ended after {seconds:.0f} s"
+                self._print(self._results[tier])
+
+    def pytest_terminal_summary(self, terminalreporter: pytest.TerminalReporter) -> None:
+        if len(self._results) > 1:
+            terminalreporter.section("tiers")
+            for _, result in sorted(self._results.items()):
+                terminalreporter.line(result)
+
+    def _print(self, line: str) -> None:
+        if terminal := self._config.pluginmanager.get_plugin("terminalreporter"):
+            terminal.line(f"\n{line}")

@@ -5,7 +5,6 @@ The expected results are those of Go's `crypto/x509`, which a test confirms.
 
 import json
 import ssl
-import subprocess
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
@@ -18,7 +17,9 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from app.errors import UpstreamUntrusted
 from app.upstream.config import UpstreamConfig
-from tests.support.needs import installed
+from tests.support.commands import output_of
+from tests.support.needs import CACHE, installed
+from tests.support.traces import with_home
 from tests.upstream.connecting import FakeDns, failures, honest, stat_and_fetch
 from tests.upstream.conversation import upstream
 
@@ -116,4 +117,5 @@ def test_go_agrees(tmp_path: Path) -> None:
     for case, chain in (ACCEPTED | REFUSED).items():
         write(chain, tmp_path / case)
     command = [installed("go", "golang-go"), "run", Path(__file__).with_name("verify_chains.go"), *ACCEPTED, *REFUSED]
-    assert json.loads(subprocess.run(command, cwd=tmp_path, check=True, capture_output=True).stdout) == [*ACCEPTED]
+    accepted = output_of(command, cwd=tmp_path, env=with_home(tmp_path) | {"GOCACHE": str(CACHE / "go-build")})
+    assert json.loads(accepted) == [*ACCEPTED]
