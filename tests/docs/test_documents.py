@@ -112,6 +112,7 @@ def test_options_in_text_exist(page: Page) -> None:
     others = {
         "--hypothesis-seed",
         "--index",
+        "--late-threads",
         "--lines",
         "--profile",
         "--scale",
