@@ -29,7 +29,7 @@ PIP_INSTALL := $(BIN)/python -m pip install --quiet --no-cache-dir --disable-pip
 UV := $(BIN)/uv
 UV_INSTALL := scripts/like_pip.sh $(BIN)/python $(UV) pip install --quiet --cache-dir '$(CACHE)/uv' --python $(BIN)/python
 
-.PHONY: help venv demo on-linux check test test-programs test-tiers test-collection soak compare compare-with-faults histories histories-with-faults bench lint generate check-generated lock audit check-versions check-arm64 check-workflows release sign clean clean-cache
+.PHONY: help venv demo on-linux check test test-programs test-tiers soak compare compare-with-faults histories histories-with-faults bench lint generate check-generated lock audit check-versions check-arm64 check-workflows release sign clean clean-cache
 
 help:  ## List the targets
 	@awk -F ':.*## ' '/^[a-z][a-z0-9-]*:.*## / {printf "  make %-21s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -56,13 +56,14 @@ test-programs:  ## Download the programs that tests and benchmarks need into the
 	@scripts/test_programs.sh
 
 # Only tests that need a program wait for test-programs. Some run make, which must not take part in this one's jobs.
-test-tiers: test-collection lint check-generated
+test-tiers: $(VENV)/.compiled-tests lint check-generated
 	MAKEFLAGS= $(PYTEST) $(TESTS)
 
 # Compiles the tests and their imports once, while lint runs. Otherwise each test process would do that.
 # The real run reports errors.
-test-collection: $(VENV)/.installed-dev
-	-$(BIN)/python -m pytest --collect-only $(TESTS) >/dev/null
+$(VENV)/.compiled-tests: $(VENV)/.installed-dev
+	-$(BIN)/python -m pytest --collect-only >/dev/null
+	@touch $@
 
 # The environment takes precedence; docs/build.md has an example.
 soak: export PEERD_TEST_SEED ?= $(NEW_SEED)

@@ -10,7 +10,7 @@ exec 8>"$cache/programs.lock"
 flock 8
 
 # With a low priority, because the unit tests run meanwhile. Unlike a shell's background jobs, those of xargs end at Ctrl-C.
-nice xargs --max-procs 0 -L 1 env >/dev/null <<END
+nice xargs --max-procs 0 -L 1 env >/dev/null 8>&- <<END
 ./debian_programs.sh busybox-static chromium containerd curl docker-compose docker-registry docker.io iproute2 mmdebstrap \
     nginx-light openssl podman prometheus runc serf skopeo xfsprogs
 ./go_programs.sh containerd oras
