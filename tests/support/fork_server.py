@@ -7,7 +7,9 @@ network namespaces. If the launcher differs in anything else, it starts the real
 
 import atexit
 import contextlib
+import copy
 import ctypes
+import functools
 import gc
 import importlib
 import logging
@@ -57,9 +59,26 @@ class _Process:
         ]
 
 
+def _analyse_routes_once() -> None:
+    """Remember FastAPI's analysis of each route function's parameters.
+
+    FastAPI does it when a route is defined, and again for each application. That would be half of a node's start.
+    """
+    routing = importlib.import_module("fastapi.routing")
+    analysed = functools.cache(routing.get_dependant)
+
+    def get_dependant(**route: object) -> object:
+        dependant = copy.copy(analysed(**route))
+        dependant.dependencies = list(dependant.dependencies)  # The caller adds to these.
+        return dependant
+
+    routing.get_dependant = get_dependant
+
+
 def _load() -> None:
     # As `peerd serve` sets them before it imports gRPC.
     os.environ.update(GRPC_VERBOSITY="ERROR", GRPC_ENABLE_FORK_SUPPORT="0")
+    _analyse_routes_once()
     commands = importlib.import_module("app.cli.commands")
     for module in pkgutil.iter_modules(commands.__path__, "app.cli.commands."):
         importlib.import_module(module.name)
