@@ -4,16 +4,17 @@ It is the same in each run and never repeats, so tests detect bytes at wrong pos
 """
 
 import hashlib
+import io
 from collections.abc import Iterator
 from pathlib import Path
 
 from cryptography.hazmat.primitives.ciphers import Cipher, algorithms, modes
 
-_PIECE_BYTES = 4 << 20
+_PIECE_BYTES = 64 << 10
 
 
 def pieces(seed: str, size: int) -> Iterator[bytes]:
-    """Yield `size` bytes that depend only on `seed`, in pieces of up to 4 MiB.
+    """Yield `size` bytes that depend only on `seed`, in pieces of up to 64 KiB.
 
     AES in counter mode generates several GiB per second.
     """
@@ -28,7 +29,9 @@ def pieces(seed: str, size: int) -> Iterator[bytes]:
 
 def content(seed: str, size: int) -> bytes:
     """`size` bytes that depend only on `seed`."""
-    return b"".join(pieces(seed, size))
+    data = io.BytesIO()  # Unlike `join`, this needs the memory only once. New pages cost more than the cipher.
+    data.writelines(pieces(seed, size))
+    return data.getvalue()
 
 
 def write(path: Path, seed: str, size: int) -> Path:

@@ -1,5 +1,6 @@
 """HTTP/1.1 on a raw socket, for details that libraries hide: how a body ended, and unchanged request targets."""
 
+import io
 import re
 import socket
 from collections.abc import Mapping
@@ -71,7 +72,7 @@ class Wire:
         """Send a request, and read the complete response."""
         head = self.begin(target, method=method, headers=headers, body=body)
         content, end = self._body(head, method)
-        return Reply(head.status, head.headers, bytes(content), end)
+        return Reply(head.status, head.headers, content, end)
 
     def begin(
         self, target: str, *, method: str = "GET", headers: Mapping[str, str] | None = None, body: bytes | None = None
@@ -90,25 +91,38 @@ class Wire:
     def read(self, count: int) -> tuple[bytearray, End]:
         """Read the next `count` bytes of a body, or fewer if it ends early. Also returns how the body ended."""
         body = bytearray(count)
-        view, at = memoryview(body), min(count, len(self._buffer))
+        with memoryview(body) as view:
+            received, end = self._read_into(view)
+        del body[received:]
+        return body, end
+
+    def _read_into(self, view: memoryview) -> tuple[int, End]:
+        count = len(view)
+        at = min(count, len(self._buffer))
         view[:at] = self._buffer[:at]
         del self._buffer[:at]
         try:
             while at < count:
                 got = self._socket.recv_into(view[at : at + _PIECE_BYTES])
                 if not got:
-                    return bytearray(view[:at]), End.EARLY
+                    return at, End.EARLY
                 at += got
         except ConnectionResetError:
-            return bytearray(view[:at]), End.RESET
-        return body, End.WHOLE
+            return at, End.RESET
+        return at, End.WHOLE
 
-    def _body(self, head: Head, method: str) -> tuple[bytearray, End]:
+    def _body(self, head: Head, method: str) -> tuple[bytes, End]:
         if method == "HEAD" or head.status in (204, 304):
-            return bytearray(), End.WHOLE
+            return b"", End.WHOLE
         if head.headers.get("transfer-encoding") == "chunked":
-            return self._chunked()
-        return self.read(int(head.headers["content-length"]))
+            chunks, end = self._chunked()
+            return bytes(chunks), end
+        # BytesIO gives its buffer away as bytes. A copy of a large body would cost as much as receiving it.
+        body = io.BytesIO(bytes(int(head.headers["content-length"])))
+        with body.getbuffer() as view:
+            received, end = self._read_into(view)
+        body.truncate(received)
+        return body.getvalue(), end
 
     def _chunked(self) -> tuple[bytearray, End]:
         """Read a chunked body (RFC 9112, section 7.1). Without the last chunk, it is incomplete."""
