@@ -3,6 +3,7 @@
 import json
 import re
 import subprocess
+import threading
 import urllib.parse
 import urllib.request
 from collections.abc import Callable, Iterator, Sequence
@@ -27,6 +28,9 @@ more frequent."""
 
 HOLDS_WITHIN_SECONDS = 180.0
 """Several times the longest wait in the rules, because windows fill slowly on a busy machine."""
+
+LOOK_SECONDS = 0.25
+"""The pause between two looks at the alerts, which change once a second."""
 
 _WINDOW = re.compile(r"\[(\d+)([mh])\]")
 _DURATION = re.compile(r"^(\d+)([mh])$")
@@ -79,16 +83,19 @@ class Prometheus:
     targets: Path
     host: Host | None
     _scraped: dict[str, list[Node]] = field(default_factory=dict)
+    _writing: threading.Lock = field(default_factory=threading.Lock)
 
     def scrape(self, job: str, nodes: Sequence[Node]) -> None:
         """Also scrape these nodes, as the cluster `job`. Waits until each was scraped."""
-        self._scraped[job] = list(nodes)
-        groups = [
-            {"targets": [node.netloc for node in nodes], "labels": {"job": job}} for job, nodes in self._scraped.items()
-        ]
-        new = self.targets.with_suffix(".new")
-        new.write_text(json.dumps(groups))
-        new.replace(self.targets)  # Atomically, because Prometheus may read the file at any time.
+        with self._writing:
+            self._scraped[job] = list(nodes)
+            groups = [
+                {"targets": [node.netloc for node in nodes], "labels": {"job": job}}
+                for job, nodes in self._scraped.items()
+            ]
+            new = self.targets.with_suffix(".new")
+            new.write_text(json.dumps(groups))
+            new.replace(self.targets)  # Atomically, because Prometheus may read the file at any time.
         self.wait_until(lambda: len(self.query(f'up{{job="{job}"}} == 1')) == len(nodes), f"scraping all of {job}")
         # Without nodes, this alert may have fired before.
         self.wait_until(lambda: "PeerdAbsent" not in self.alerts(job), "clearing PeerdAbsent")
@@ -110,13 +117,13 @@ class Prometheus:
         """The state of each rule."""
         return [rule for group in self._ask("rules")["groups"] for rule in group["rules"]]
 
-    def wait_until(self, holds: Callable[[], bool], what: str) -> None:
+    def wait_until(self, holds: Callable[[], bool], what: str, *, pause: float = LOOK_SECONDS) -> None:
         """`Program.wait_until`, often enough for short alerts. A failure shows the alerts' states."""
 
         def look() -> tuple[bool, set[tuple[str, str]]]:
             return holds(), {(alert["labels"]["alertname"], alert["state"]) for alert in self._ask("alerts")["alerts"]}
 
-        self.program.wait_until(look, what, holds=lambda seen: seen[0], seconds=HOLDS_WITHIN_SECONDS, pause=0.02)
+        self.program.wait_until(look, what, holds=lambda seen: seen[0], seconds=HOLDS_WITHIN_SECONDS, pause=pause)
 
     def _ask(self, what: str, **arguments: str) -> dict[str, Any]:
         url = f"http://{self.address}/api/v1/{what}?{urllib.parse.urlencode(arguments)}"

@@ -22,7 +22,7 @@ from tests.docs.markdown import Page
 from tests.keeping.lists import QUICK, write_list
 from tests.metrics.dashboard import DASHBOARD, queries
 from tests.metrics.liar import running_liar
-from tests.metrics.prometheus import FASTER, Prometheus, alerts, running_prometheus
+from tests.metrics.prometheus import FASTER, HOLDS_WITHIN_SECONDS, LOOK_SECONDS, Prometheus, alerts, running_prometheus
 from tests.operations.images import NAME, GatedRegistry, image, layer
 from tests.support import made
 from tests.support.blob_store import BlobStore
@@ -44,9 +44,12 @@ from tests.support.nodes import (
 from tests.support.ports import free_port
 from tests.support.program import Program
 from tests.support.registry import Registry
+from tests.support.side_by_side import side_by_side
 from tests.support.trap import FORBIDDEN_HOST, trap
 
 MIB = 1 << 20
+
+ADDRESSES = {f"node-{number}": f"127.0.0.{number}" for number in (1, 2, 3)}
 
 FREEZE_SECONDS = 0.45
 """Long enough for a hedged request to another node, and too short to count as a stall (app/swarm/policy/watch.py)."""
@@ -92,21 +95,15 @@ def prometheus(new_folder: Callable[[], Path]) -> Iterator[Prometheus]:
 def authority(new_folder: Callable[[], Path]) -> Path:
     """A cluster's CA and three nodes' certificates."""
     folder = new_folder()
-    certify(folder, {f"node-{number}": f"127.0.0.{number}" for number in (1, 2, 3)})
+    certify(folder, ADDRESSES)
     return folder
 
 
-@pytest.fixture(scope="module")
-def healthy_cluster(
-    new_folder: Callable[[], Path], prometheus: Prometheus, authority: Path, registry: Registry
-) -> Iterator[list[Node]]:
+@pytest.fixture
+def healthy_cluster(tmp_path: Path, prometheus: Prometheus, registry: Registry) -> Iterator[list[Node]]:
     """Three healthy nodes, scraped as the job `peerd`."""
-    with running_nodes(
-        new_folder(),
-        3,
-        *("--registry", f"reg.test={registry.url}"),
-        trust=[tls_options(authority, f"node-{number}") for number in (1, 2, 3)],
-    ) as nodes:
+    trust = list(certify(tmp_path / "tls", ADDRESSES).values())
+    with running_nodes(tmp_path, 3, "--registry", f"reg.test={registry.url}", trust=trust) as nodes:
         prometheus.scrape("peerd", nodes)
         yield nodes
 
@@ -153,39 +150,43 @@ def test_healthy_cluster_has_dashboard_data_and_no_alerts(
     assert [(rule["name"], rule["lastError"]) for rule in prometheus.rules() if rule["health"] != "ok"] == []
 
 
+@side_by_side
 @pytest.mark.system
 def test_alerts_for_certificates_and_a_dead_node(
-    prometheus: Prometheus, healthy_cluster: list[Node], authority: Path, new_folder: Callable[[], Path]
+    prometheus: Prometheus, authority: Path, new_folder: Callable[[], Path]
 ) -> None:
     """Certificates expire, a node joins with another node's certificate, and a node is killed."""
-    for number, days in ((1, 10), (2, 2)):
-        address = healthy_cluster[number - 1].host
-        names = "--name", f"node-{number}", "--ip", address
-        output_of([forked_peerd(), "certs", "issue", *names, "--days", str(days), "--out", authority], timeout=60)
-    options = [*tls_options(authority, "node-2"), *joining(healthy_cluster[0], "static")]
-    impostor = start_node(new_folder(), "node-4", "127.0.0.2", options)
-    try:
-        impostor.program.wait_until_ready()
-        healthy_cluster[2].program.end(signal.SIGKILL)
-        wait_for_alerts(prometheus, "peerd", DECAY_ALERTS)
-    finally:
-        end_node(impostor)
+    with running_nodes(new_folder(), 3, trust=[tls_options(authority, name) for name in ADDRESSES]) as nodes:
+        prometheus.scrape("peerd-decaying", nodes)
+        for number, days in ((1, 10), (2, 2)):
+            address = nodes[number - 1].host
+            names = "--name", f"node-{number}", "--ip", address
+            output_of([forked_peerd(), "certs", "issue", *names, "--days", str(days), "--out", authority], timeout=60)
+        options = [*tls_options(authority, "node-2"), *joining(nodes[0], "static")]
+        impostor = start_node(new_folder(), "node-4", "127.0.0.2", options)
+        try:
+            impostor.program.wait_until_ready()
+            nodes[2].program.end(signal.SIGKILL)
+            wait_for_alerts(prometheus, "peerd-decaying", DECAY_ALERTS)
+        finally:
+            end_node(impostor)
 
 
-@pytest.fixture
-def separate_nodes(new_folder: Callable[[], Path], prometheus: Prometheus) -> Iterator[list[Node]]:
+@pytest.fixture(scope="module")
+def separate_nodes(new_folder: Callable[[], Path]) -> Iterator[list[Node]]:
     """Three nodes that do not know each other. Their registry is unreachable."""
     options = [*INSECURE, "--registry", f"away.test=http://127.0.0.1:{free_port()}"]
     with ExitStack() as stack:
         nodes = [stack.enter_context(running_alone(new_folder(), *options, f"--node-name=node-{n}")) for n in (1, 2, 3)]
-        prometheus.scrape("peerd-strangers", nodes)
         yield nodes
 
 
+@side_by_side
 @pytest.mark.system
 def test_alerts_for_separate_nodes_without_upstream(
     prometheus: Prometheus, separate_nodes: list[Node], blob_store: BlobStore
 ) -> None:
+    prometheus.scrape("peerd-strangers", separate_nodes)
     made.write(blob_store.files / "model", "model", 40 * MIB)
     target = f"/blobs/{blob_store.url}/model"
     for node in separate_nodes:
@@ -223,15 +224,16 @@ def flip_bits(node: Node) -> None:
             file.write(bytes([byte ^ 1]))
 
 
+@side_by_side
 @pytest.mark.system
 def test_alert_for_a_small_cache(prometheus: Prometheus, blob_store: BlobStore, new_folder: Callable[[], Path]) -> None:
-    made.write(blob_store.files / "table", "table", 64 * MIB)
     with running_alone(new_folder(), "--cache-size", "8MiB", "--chunk-size", "1MiB") as node:
         prometheus.scrape("peerd-small", [node])
-        read = read_chunks(node, blob_store)
-        wait_for_alerts(prometheus, "peerd-small", SMALL_CACHE_ALERTS, lambda: [next(read) for _ in range(5)])
+        read = read_chunks(node, *blob_store.publish("for-small-cache", 32 * MIB))
+        wait_for_alerts(prometheus, "peerd-small", SMALL_CACHE_ALERTS, lambda: [next(read) for _ in range(3)])
 
 
+@side_by_side
 @pytest.mark.system
 def test_alert_for_an_unmirrored_registry(prometheus: Prometheus, new_folder: Callable[[], Path]) -> None:
     with unmirrored_image(new_folder()) as options, running_alone(new_folder(), *options) as node:
@@ -239,6 +241,7 @@ def test_alert_for_an_unmirrored_registry(prometheus: Prometheus, new_folder: Ca
         wait_for_alerts(prometheus, "peerd-bypassed", UNMIRRORED_ALERTS)
 
 
+@side_by_side
 @pytest.mark.system
 def test_alerts_for_kept_content(prometheus: Prometheus, new_folder: Callable[[], Path]) -> None:
     folder, images = new_folder(), GatedRegistry()
@@ -256,29 +259,29 @@ def test_alerts_for_kept_content(prometheus: Prometheus, new_folder: Callable[[]
             wait_for_alerts(prometheus, "peerd-keeping", KEEPING_ALERTS)
 
 
+@side_by_side
 @pytest.mark.system
 def test_alert_for_a_full_disk(prometheus: Prometheus, blob_store: BlobStore, new_folder: Callable[[], Path]) -> None:
-    made.write(blob_store.files / "table", "table", 64 * MIB)
     with memory_disk(new_folder(), 2 * MIB) as disk, running_alone(new_folder(), "--cache-dir", str(disk)) as node:
         prometheus.scrape("peerd-full", [node])
-        read = read_chunks(node, blob_store)
+        read = read_chunks(node, *blob_store.publish("for-full-disk", 32 * MIB))
         wait_for_alerts(prometheus, "peerd-full", FULL_DISK_ALERTS, lambda: next(read))
 
 
-def read_chunks(node: Node, blob_store: BlobStore) -> Iterator[bytes]:
+def read_chunks(node: Node, url: str, whole: bytes) -> Iterator[bytes]:
     """Read a few bytes of each chunk of a file, repeatedly."""
-    whole = made.content("table", 64 * MIB)
     while True:
         for start in range(0, len(whole), MIB):
             headers = {"Range": f"bytes={start}-{start + 9}"}
-            reply = node.ask(f"/blobs/{blob_store.url}/table", headers=headers)
+            reply = node.ask(f"/blobs/{url}", headers=headers)
             assert reply.body == whole[start : start + 10]
             yield reply.body
 
 
+@side_by_side
 @pytest.mark.system
 def test_alert_for_wrong_filters(prometheus: Prometheus, blob_store: BlobStore, new_folder: Callable[[], Path]) -> None:
-    urls = [f"{blob_store.url}/small-{number}" for number in range(5000)]
+    urls = [f"{blob_store.url}/small-{number}" for number in range(int(HOLDS_WITHIN_SECONDS / LOOK_SECONDS) + 1)]
     for url in urls:
         (blob_store.files / url.rpartition("/")[2]).write_bytes(b"small")
     with (
@@ -294,6 +297,7 @@ def test_alert_for_wrong_filters(prometheus: Prometheus, blob_store: BlobStore, 
         wait_for_alerts(prometheus, "peerd-lied-to", LIAR_ALERTS, read)
 
 
+@side_by_side
 @pytest.mark.system
 def test_alert_for_freezing_nodes(
     prometheus: Prometheus, blob_store: BlobStore, new_folder: Callable[[], Path]
@@ -315,7 +319,8 @@ def test_alert_for_freezing_nodes(
             assert reader.ask(target, headers={"Range": f"bytes={start}-{start + 9}"}).correct
 
         with freezing_in_turn(holders):
-            wait_for_alerts(prometheus, "peerd-faltering", FREEZING_ALERTS, read)
+            # With fewer reads, late responses would become usual, and the reader would stop hedging.
+            wait_for_alerts(prometheus, "peerd-faltering", FREEZING_ALERTS, read, pause=0.02)
         assert reader.metric("peerd_received_bytes_total", source="upstream") == 0
 
 
@@ -340,6 +345,7 @@ def freezing_in_turn(nodes: Sequence[Node]) -> Iterator[None]:
         thread.join()
 
 
+@side_by_side
 @pytest.mark.system
 def test_alerts_for_an_exposed_listener_and_no_node(new_folder: Callable[[], Path]) -> None:
     """In a separate network, because the listener accepts everyone, and with a Prometheus that knows no other node."""
@@ -388,7 +394,12 @@ def test_alerts_for_an_exposed_listener_and_no_node(new_folder: Callable[[], Pat
 
 
 def wait_for_alerts(
-    prometheus: Prometheus, job: str, expected: set[str], keep_failing: Callable[[], object] = lambda: None
+    prometheus: Prometheus,
+    job: str,
+    expected: set[str],
+    keep_failing: Callable[[], object] = lambda: None,
+    *,
+    pause: float = LOOK_SECONDS,
 ) -> None:
     """Wait until exactly these alerts fire for a cluster. Calls `keep_failing` repeatedly to keep up the fault."""
 
@@ -398,4 +409,4 @@ def wait_for_alerts(
         assert firing <= expected, "an unexpected alert fires"
         return firing == expected
 
-    prometheus.wait_until(fires, f"firing {sorted(expected)} (rules run {FASTER} times as fast)")
+    prometheus.wait_until(fires, f"firing {sorted(expected)} (rules run {FASTER} times as fast)", pause=pause)
