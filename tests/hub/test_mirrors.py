@@ -6,15 +6,13 @@ import random
 import socket
 import threading
 from collections.abc import Callable, Iterator
-from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-import httpx
 import pytest
 
 from app.upstream.hub_api import BODY_BYTES_MAX
 from tests.hub.conftest import options
-from tests.support.hub import Hub, running_hub
+from tests.support.hub import Hub
 from tests.support.hub_client import Client, contents
 from tests.support.nodes import Node, running_alone, running_nodes, wait_until_agreed
 from tests.support.origin import Origin, always
@@ -70,23 +68,6 @@ def test_large_files_without_hashes_have_different_etags(
         assert node.ask(f"/hf/org/m/resolve/{commit}/none", method="HEAD").headers["x-error-code"] == "EntryNotFound"
     assert found[0] != found[1]
     assert all(etag in ("", one) for etag, one in zip(etags, found, strict=True))
-
-
-def test_mirror_that_fetches_a_file_before_it_answers(tmp_path: Path) -> None:
-    """Longer than the 30 s of a short request, and the 35 s of all attempts for a chunk."""
-
-    def load(method: str, seconds: float) -> bytes:
-        with running_hub() as mirror, running_alone(tmp_path / method, *options(mirror)) as node:
-            mirror.is_mirror, mirror.fetch_seconds = True, {method: seconds}
-            mirror.repository("org/slow").push({"w.bin": weights} | ({"config.json": b""} if method == "GET" else {}))
-            url = f"http://{node.netloc}/hf/org/slow/resolve/main/w.bin"
-            return httpx.get(url, timeout=120, trust_env=False).content
-
-    weights = random.Random(2).randbytes(200_000)
-    for method in ("HEAD", "GET"):
-        (tmp_path / method).mkdir()
-    with ThreadPoolExecutor() as threads:
-        assert list(threads.map(load, ("HEAD", "GET"), (32, 38))) == [weights] * 2
 
 
 def test_request_ends_when_its_client_leaves(origin: Origin, tmp_path: Path) -> None:

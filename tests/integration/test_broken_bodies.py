@@ -3,14 +3,17 @@
 All sent bytes are correct, and the body never looks complete.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from dataclasses import replace
+from pathlib import Path
 
 import pytest
 
 from tests.support import made
-from tests.support.nodes import Node
+from tests.support.nodes import Node, running_alone
 from tests.support.origin import Origin, file, then_close
+from tests.support.side_by_side import side_by_side
 from tests.support.wire import End
 from tests.upstream.conversation import Asked, Script, Wire, part, response
 
@@ -74,6 +77,13 @@ def contradicting(data: bytes, how: str) -> Script:
     return script
 
 
+@contextmanager
+def failing_origin(folder: Path) -> Iterator[tuple[Origin, Node]]:
+    """An origin and a node for one test, because a node treats a host differently while other transfers use it."""
+    with Origin.running() as origin, running_alone(folder, "--registry", f"origin.test={origin.url}") as node:
+        yield origin, node
+
+
 FAULTS = [
     (breaking, "ends early"),
     (breaking, "ends by a reset"),
@@ -84,6 +94,7 @@ FAULTS = [
 ]
 
 
+@side_by_side
 @pytest.mark.parametrize(
     ("endpoint", "fault", "how"),
     [
@@ -96,23 +107,24 @@ FAULTS = [
     ],
 )
 def test_incomplete_body_ends_with_orderly_close(
-    node: Node, origin: Origin, endpoint: str, fault: Callable[[bytes, str], Script], how: str
+    tmp_path: Path, endpoint: str, fault: Callable[[bytes, str], Script], how: str
 ) -> None:
     data = made.content(f"{endpoint} {how}", SIZE)
     path = f"/v2/team/app/blobs/{made.digest_of(data)}" if endpoint == "/v2" else f"/{how.replace(' ', '-')}"
-    url = origin.at(path, fault(data, how))
-    target = f"{path}?ns=origin.test" if endpoint == "/v2" else f"/blobs/{url}"
+    with failing_origin(tmp_path) as (origin, node):
+        url = origin.at(path, fault(data, how))
+        target = f"{path}?ns=origin.test" if endpoint == "/v2" else f"/blobs/{url}"
 
-    reply = node.ask(target)
-    assert (reply.status, reply.headers["content-length"]) == (200, str(SIZE))
-    assert reply.end is End.EARLY
-    assert 2 * MIB <= len(reply.body) <= (BREAK if fault is breaking else SIZE)
-    assert data.startswith(reply.body)
+        reply = node.ask(target)
+        assert (reply.status, reply.headers["content-length"]) == (200, str(SIZE))
+        assert reply.end is End.EARLY
+        assert 2 * MIB <= len(reply.body) <= (BREAK if fault is breaking else SIZE)
+        assert data.startswith(reply.body)
 
-    good = node.ask(target, headers={"Range": "bytes=100-200000"})
-    assert (good.status, good.body) == (206, data[100:200_001]), "available ranges are served"
-    bad = node.ask(target, headers={"Range": f"bytes={3 * MIB}-{3 * MIB + 99}"})
-    assert bad.status in ({404} if endpoint == "/v2" else {404, 502, 503})
+        good = node.ask(target, headers={"Range": "bytes=100-200000"})
+        assert (good.status, good.body) == (206, data[100:200_001]), "available ranges are served"
+        bad = node.ask(target, headers={"Range": f"bytes={3 * MIB}-{3 * MIB + 99}"})
+        assert bad.status in ({404} if endpoint == "/v2" else {404, 502, 503})
 
 
 @pytest.mark.parametrize("how", ["sends another version", "sends an encoded body"])
@@ -123,19 +135,21 @@ def test_blob_with_correct_digest_is_served_despite_wrong_headers(node: Node, or
     assert (reply.correct, reply.body) == (True, data)
 
 
-def test_containerd_can_resume_incomplete_body(node: Node, origin: Origin) -> None:
+@side_by_side
+def test_containerd_can_resume_incomplete_body(tmp_path: Path) -> None:
     """After an orderly close, containerd requests the remaining bytes with Range.
 
     They are available once upstream is.
     """
     data = made.content("goes on", SIZE)
-    path = origin.blob(data, breaking(data, "ends early"))
-    first = node.ask(f"{path}?ns=origin.test")
-    assert first.end is End.EARLY
-    origin.at(path, file(data))
-    rest = node.ask(f"{path}?ns=origin.test", headers={"Range": f"bytes={len(first.body)}-"})
-    assert rest.status == 206
-    assert first.body + rest.body == data
+    with failing_origin(tmp_path) as (origin, node):
+        path = origin.blob(data, breaking(data, "ends early"))
+        first = node.ask(f"{path}?ns=origin.test")
+        assert first.end is End.EARLY
+        origin.at(path, file(data))
+        rest = node.ask(f"{path}?ns=origin.test", headers={"Range": f"bytes={len(first.body)}-"})
+        assert rest.status == 206
+        assert first.body + rest.body == data
 
 
 def test_incomplete_chunked_body_has_no_last_chunk(node: Node, origin: Origin) -> None:

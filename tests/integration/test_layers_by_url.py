@@ -4,18 +4,20 @@ import hashlib
 import json
 import time
 from collections.abc import Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass, field
+from pathlib import Path
 
 import pytest
 
-from tests.conftest import Cluster
 from tests.support import made
 from tests.support.commands import output_of
 from tests.support.forked import forked_peerd
-from tests.support.nodes import Node, running_alone, wait_until_agreed
+from tests.support.nodes import Node, running_alone, running_nodes, wait_until_agreed
 from tests.support.oci import CONFIG, LAYER, descriptor, document
 from tests.support.origin import Origin, always, file, then_close
 from tests.support.overlaybd import USER_AGENT
+from tests.support.side_by_side import side_by_side
 from tests.support.trap import FORBIDDEN_HOST, trap
 from tests.support.waiting import wait_until
 from tests.support.wire import End, Reply
@@ -91,22 +93,29 @@ def store() -> Iterator[Origin]:
         yield store
 
 
-@pytest.fixture(scope="module")
-def options(origin: Origin) -> list[str]:
+def options_for(origin: Origin) -> list[str]:
     """Without prefetching, so that tests decide which chunks are cached."""
     return ["--hosts", origin.url, "--hosts", "_default", "--chunk-size", str(CHUNK), "--no-prefetch"]
 
 
-@pytest.fixture(scope="module")
-def nodes(cluster: Cluster, options: list[str], new_folder) -> list[Node]:
-    each = [["--hosts-dir", str(new_folder())] for _ in range(2)]
-    return cluster(2, *options, "--tag-ttl", f"{TTL_SECONDS}s", "--consent-ttl", f"{TTL_SECONDS}s", each=each)
+@contextmanager
+def two_nodes(folder: Path, origin: Origin) -> Iterator[list[Node]]:
+    each = [["--hosts-dir", str(folder / f"hosts-{number}")] for number in range(2)]
+    ttls = ("--tag-ttl", f"{TTL_SECONDS}s", "--consent-ttl", f"{TTL_SECONDS}s")
+    with running_nodes(folder, 2, *options_for(origin), *ttls, each=each) as nodes:
+        yield nodes
 
 
 @pytest.fixture(scope="module")
-def node(new_folder, options: list[str]) -> Iterator[Node]:
+def nodes(new_folder, origin: Origin) -> Iterator[list[Node]]:
+    with two_nodes(new_folder(), origin) as nodes:
+        yield nodes
+
+
+@pytest.fixture(scope="module")
+def node(new_folder, origin: Origin) -> Iterator[Node]:
     """It remembers consent for minutes."""
-    with running_alone(new_folder(), *options, "--hosts-dir", str(new_folder())) as node:
+    with running_alone(new_folder(), *options_for(origin), "--hosts-dir", str(new_folder())) as node:
         yield node
 
 
@@ -276,10 +285,11 @@ def test_query_that_selects_bytes_is_respected(node: Node, store: Origin, reques
         assert read(node, f"{url}?variant={name}").body == layer.data
 
 
+@side_by_side
 @pytest.mark.parametrize("way", [*QUERIES, "pulled", "token"])
-def test_stranger_gets_no_byte_of_a_private_layer(nodes: list[Node], origin: Origin, request, way: str) -> None:
-    layer, other = new_layer(request), Layer(made.content("another layer", SIZE), {"foreign"})
-    with Origin.running() as store:
+def test_stranger_gets_no_byte_of_a_private_layer(tmp_path: Path, way: str) -> None:
+    layer, other = Layer(made.content(way, SIZE)), Layer(made.content("another layer", SIZE), {"foreign"})
+    with Origin.running() as origin, Origin.running() as store, two_nodes(tmp_path, origin) as nodes:
         place, query = in_store(store, layer), QUERIES.get(way, QUERIES["ghcr"])
 
         def read_with(node: Node, secret: str, place: str = place) -> Reply:

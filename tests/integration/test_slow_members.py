@@ -15,6 +15,7 @@ from tests.security.certificates import client_context
 from tests.support import made
 from tests.support.certificates import tls_options
 from tests.support.origin import Origin, file
+from tests.support.side_by_side import side_by_side
 
 pytestmark = pytest.mark.system
 
@@ -26,20 +27,25 @@ SLOW_SECONDS = TAKE_SECONDS + 3.0
 
 TIMEOUT_SECONDS = 60
 
+TRANSPORTS = ("plain", "tls")
+
 DATA = made.content("disk", SIZE)
 
 
 AskForChunk = Callable[[], socket.socket]
 
 
-@pytest.fixture(scope="module", params=["plain", "tls"])
-def ask_for_chunk(request: pytest.FixtureRequest, cluster: Cluster, authority: Path, origin: Origin) -> AskForChunk:
-    """A function that requests a cached chunk from a node, like another node does.
+@pytest.fixture(scope="module")
+def ask_for_chunk(cluster: Cluster, authority: Path, origin: Origin) -> dict[str, AskForChunk]:
+    """For each transport, a function that requests a cached chunk from a node, like another node does.
 
-    Returns the connection, from which the response can be read.
+    It returns the connection, from which the response can be read.
     """
+    return {one: cached_chunk(cluster, authority, origin, is_plain=one == "plain") for one in TRANSPORTS}
+
+
+def cached_chunk(cluster: Cluster, authority: Path, origin: Origin, *, is_plain: bool) -> AskForChunk:
     trust = [tls_options(authority, name) for name in ("node-1", "node-2")]
-    is_plain = request.param == "plain"
     node, _ = cluster(2, "--chunk-size", str(SIZE), trust=None if is_plain else trust)
     url = origin.at("/disk.img", file(DATA, ETag='"1"'))
     reply = node.ask(f"/blobs/{url}")
@@ -59,8 +65,10 @@ def ask_for_chunk(request: pytest.FixtureRequest, cluster: Cluster, authority: P
     return ask
 
 
-def test_slow_node_gets_complete_chunk(ask_for_chunk: AskForChunk) -> None:
-    with ask_for_chunk() as connection:
+@side_by_side
+@pytest.mark.parametrize("transport", TRANSPORTS)
+def test_slow_node_gets_complete_chunk(ask_for_chunk: dict[str, AskForChunk], transport: str) -> None:
+    with ask_for_chunk[transport]() as connection:
         head, got = read_head(connection)
         assert b" 206 " in head
         began = time.monotonic()
@@ -72,8 +80,10 @@ def test_slow_node_gets_complete_chunk(ask_for_chunk: AskForChunk) -> None:
     assert got == DATA
 
 
-def test_node_that_reads_nothing_is_disconnected(ask_for_chunk: AskForChunk) -> None:
-    with ask_for_chunk() as connection:
+@side_by_side
+@pytest.mark.parametrize("transport", TRANSPORTS)
+def test_node_that_reads_nothing_is_disconnected(ask_for_chunk: dict[str, AskForChunk], transport: str) -> None:
+    with ask_for_chunk[transport]() as connection:
         _, got = read_head(connection)
         time.sleep(SLOW_SECONDS)
         assert len(got) + len(read_rest(connection)) < SIZE
