@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 import uvicorn
-from fastapi import FastAPI
+from fastapi import APIRouter, FastAPI
 from httpx import ASGITransport, AsyncClient
 from starlette.requests import Request
 from starlette.responses import JSONResponse
@@ -71,16 +71,29 @@ class Handlers:
         return self.calls[-1]
 
 
-@pytest.fixture
-def handlers(document: dict[str, Any]) -> Iterator[Handlers]:
-    """Fake handlers, which replace the real modules during a test."""
+@pytest.fixture(scope="session")
+def faked(document: dict[str, Any]) -> tuple[FastAPI, Handlers]:
+    """An application with only the generated routes, and the fake handlers that these call."""
     handlers = Handlers()
     with pytest.MonkeyPatch.context() as patch:
         for tag in FAKED:
             module = handlers.module(tag, _handler_names(document, tag))
             patch.setitem(sys.modules, module.__name__, module)
             patch.setattr(app.routes, tag, module, raising=False)
-        yield handlers
+        routers = _routers_imported_again()
+    application = FastAPI(docs_url=None, redoc_url=None, openapi_url=None, redirect_slashes=False)
+    for router in routers:
+        application.include_router(router)
+    return application, handlers
+
+
+@pytest.fixture
+def handlers(faked: tuple[FastAPI, Handlers]) -> Handlers:
+    """The fake handlers, without the calls and answers of earlier tests."""
+    _, handlers = faked
+    handlers.calls.clear()
+    handlers.answers.clear()
+    return handlers
 
 
 def _handler_names(document: dict[str, Any], tag: str) -> set[str]:
@@ -92,22 +105,24 @@ def _handler_names(document: dict[str, Any], tag: str) -> set[str]:
     }
 
 
-@pytest.fixture
-def application(handlers: Handlers) -> Iterator[FastAPI]:
-    """An application with only the generated routes and fake handlers."""
+def _routers_imported_again() -> list[APIRouter]:
+    """The generated routers, bound to the current modules of `app.routes`. Other importers do not get these."""
     unloaded = _unload("app.api.routers")
     try:
         from app.api.routers import routers
 
-        application = FastAPI(docs_url=None, redoc_url=None, openapi_url=None, redirect_slashes=False)
-        for router in routers:
-            application.include_router(router)
-        yield application
+        return list(routers)
     finally:
         _unload("app.api.routers")
         sys.modules.update(unloaded)
         if "app.api.routers" in unloaded:
             app.api.routers = unloaded["app.api.routers"]
+
+
+@pytest.fixture
+def application(faked: tuple[FastAPI, Handlers], handlers: Handlers) -> FastAPI:
+    """The application, whose handlers have been reset."""
+    return faked[0]
 
 
 @pytest.fixture

@@ -1,18 +1,14 @@
 """`scripts/generate_api.py`. `make check-generated` runs it on the project itself."""
 
+import runpy
 import shutil
-import subprocess
 import sys
+from functools import partial
 from pathlib import Path
 
 import pytest
 
-pytestmark = pytest.mark.system
-
-
-def generate(root: Path, *options: str) -> subprocess.CompletedProcess[str]:
-    command = [sys.executable, str(root / "scripts" / "generate_api.py"), *options]
-    return subprocess.run(command, capture_output=True, text=True, check=False)
+from tests.support.commands import output_of
 
 
 def contents(root: Path) -> dict[str, bytes]:
@@ -36,24 +32,43 @@ def copy(root: Path, tmp_path: Path) -> Path:
     return target
 
 
-def test_differences_are_shown_and_then_removed(copy: Path) -> None:
-    """One test for all kinds of differences, because each run of the generator takes seconds."""
-    committed, folder = contents(copy), copy / "app" / "api"
-    (folder / "models.py").write_bytes(committed["models.py"].replace(b"uptime_seconds", b"uptime_minutes"))
+def damage(copy: Path) -> None:
+    """Change, add and remove a generated file."""
+    folder = copy / "app" / "api"
+    models = folder / "models.py"
+    models.write_text(models.read_text().replace("uptime_seconds", "uptime_minutes"))
     (folder / "routers" / "stale.py").write_text("router = None\n")
     (folder / "routers" / "hub.py").unlink()
-    description = copy / "openapi" / "peerd.yaml"
-    description.write_text(description.read_text().replace("operationId: get_status", "operationId: show_status"))
-    damaged = contents(copy)
 
-    result = generate(copy, "--check")
-    assert result.returncode == 1
-    for difference in ("-    uptime_minutes:", "+    uptime_seconds:", "-router = None", "hub.py", "show_status"):
-        assert difference in result.stdout
-    assert "make generate" in result.stderr
+
+def test_check_shows_differences_and_changes_nothing(
+    root: Path, copy: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    """The committed files stand in for the generator's output, which takes seconds. The next test runs it."""
+    damage(copy)
+    damaged = contents(copy)
+    main = runpy.run_path(str(copy / "scripts" / "generate_api.py"))["main"]
+    monkeypatch.setitem(
+        main.__globals__, "generate", partial(shutil.copytree, root / "app" / "api", dirs_exist_ok=True)
+    )
+    monkeypatch.setattr(sys, "argv", ["generate_api.py", "--check"])
+
+    assert main() == 1
+    output = capsys.readouterr()
+    for difference in ("-    uptime_minutes:", "+    uptime_seconds:", "-router = None", "hub.py"):
+        assert difference in output.out
+    assert "make generate" in output.err
     assert contents(copy) == damaged
 
-    assert generate(copy).returncode == 0
+
+@pytest.mark.system
+def test_generator_removes_differences_and_follows_the_description(copy: Path) -> None:
+    committed = contents(copy)
+    damage(copy)
+    description = copy / "openapi" / "peerd.yaml"
+    description.write_text(description.read_text().replace("operationId: get_status", "operationId: show_status"))
+
+    output_of([sys.executable, copy / "scripts" / "generate_api.py"])
     generated = contents(copy)
     assert generated.keys() == committed.keys()
     assert {name for name in committed if generated[name] != committed[name]} == {
