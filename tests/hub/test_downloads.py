@@ -72,11 +72,15 @@ def test_gated_repository_requires_accepted_token(hub: Hub, nodes: list[Node], c
         assert contents(folder) == {"config.json": b"{}", "w.bin": weights}
     assert hub.copies(weights) == 1
 
-    for token in (None, "hf_wrong"):
+    for token, status in ((None, 401), ("hf_wrong", 403)):
+        with pytest.raises(ClientError, match="Access to model org/gated is restricted") as error:
+            client(nodes[0], token).call("hf_hub_download", repo_id="org/gated", filename="w.bin")
+        assert error.value.name == "GatedRepoError"
+        headers = {"Authorization": f"Bearer {token}"} if token else {}
         for node in nodes:
-            with pytest.raises(ClientError, match="Access to model org/gated is restricted") as error:
-                client(node, token).call("hf_hub_download", repo_id="org/gated", filename="w.bin")
-            assert error.value.name == "GatedRepoError"
+            reply = node.ask("/hf/org/gated/resolve/main/w.bin", method="HEAD", headers=headers)
+            assert (reply.status, reply.headers["x-error-code"]) == (status, "GatedRepo")
+            assert reply.headers["x-error-message"] == "Access to model org/gated is restricted."
     digest, registry = hashlib.sha256(weights).hexdigest(), hub.url.removeprefix("http://")
     for node in nodes:
         assert node.ask(f"/v2/org/gated/blobs/sha256:{digest}?ns={registry}").status == 404

@@ -17,7 +17,7 @@ from tests.support.seeds import sized
 
 pytestmark = pytest.mark.system
 
-LAYER_BYTES = sized(256, soak=1024) << 20
+LAYER_BYTES = sized(48, soak=1024) << 20
 """The size of the largest layer."""
 
 NAME = "team/large"

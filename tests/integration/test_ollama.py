@@ -2,7 +2,6 @@
 
 import json
 import os
-import random
 import subprocess
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
@@ -13,7 +12,7 @@ import pytest
 
 from tests.support.commands import completed
 from tests.support.conda_programs import conda_folder
-from tests.support.made import digest_of
+from tests.support.made import content, digest_of
 from tests.support.nodes import Node, running_alone, running_nodes, wait_until_agreed
 from tests.support.oci import document
 from tests.support.origin import Origin, always, file
@@ -41,7 +40,7 @@ class ModelRegistry:
 
     def publish(self, repository: str, tag: str, media_type: str, size: int) -> dict[str, bytes]:
         """Publish a model; returns its blobs by digest."""
-        weights = random.Random(repository).randbytes(size)
+        weights = content(repository, size)
         config = json.dumps({"model_format": "gguf", "model_family": repository}).encode()
         manifest = document(
             "application/vnd.docker.distribution.manifest.v2+json",
@@ -75,9 +74,11 @@ class Ollama:
         command = [*self.command, "pull", "--insecure", name]
         return completed(command, timeout=120)
 
-    def blobs(self) -> set[str]:
-        """The digests of the files that Ollama has."""
-        return {digest_of(path.read_bytes()) for path in (self.models / "blobs").iterdir()}
+    def has(self, blobs: dict[str, bytes]) -> bool:
+        """Whether Ollama has these bytes under their digests."""
+        return all(
+            (self.models / "blobs" / digest.replace(":", "-")).read_bytes() == data for digest, data in blobs.items()
+        )
 
 
 @contextmanager
@@ -136,7 +137,7 @@ def test_two_nodes_pull_one_copy(
     for ollama, node in zip(ollamas, nodes, strict=True):
         pulled = ollama.pull(f"{node.netloc}/{name}:Q4_K_M")
         assert pulled.returncode == 0, pulled.stderr[-500:]
-        assert blobs.keys() <= ollama.blobs()
+        assert ollama.has(blobs)
         wait_until_agreed(nodes)
     for digest, data in blobs.items():
         assert 0 <= upstream.sent[digest] - len(data) <= len(nodes)  # A node may ask for one byte, to learn the size.
@@ -148,7 +149,7 @@ def test_default_registry_replaces_ollamas(
     blobs = registries["hf.co"].publish("Org/Other", "latest", GGUF, 1000)
     with running_alone(new_folder(), *options_for(registries), "--default-registry", "hf.co") as node:
         assert ollamas[0].pull(f"{node.netloc}/Org/Other").returncode == 0
-    assert blobs.keys() <= ollamas[0].blobs()
+    assert ollamas[0].has(blobs)
 
 
 def test_unknown_model_fails(ollamas: list[Ollama], nodes: list[Node]) -> None:

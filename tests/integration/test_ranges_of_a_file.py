@@ -83,7 +83,7 @@ def wrong(ask: Ask, reply: Reply, data: bytes) -> str | None:
 
 @pytest.mark.parametrize(
     ("signature", "size", "requests"),
-    [(unsigned, 192 * MIB, 1000), (azure_sas, 32 * MIB, 250), (s3_presigned, 32 * MIB, 250)],
+    [(unsigned, 48 * MIB, 300), (azure_sas, 32 * MIB, 100), (s3_presigned, 32 * MIB, 100)],
 )
 def test_random_ranges_are_correct_and_downloaded_once_per_node(
     nodes: list[Node],

@@ -192,13 +192,15 @@ def test_promtool_accepts_the_metrics(nodes: list[Node]) -> None:
     assert promtool("check", "metrics", given=nodes[1].ask("/metrics/prometheus").body) == ""
 
 
-def literals(package: str, select: Callable[[ast.Call], ast.expr | None]) -> set[str]:
-    """The string constants that `select` selects in the calls of a package."""
+def literals(package: str, function: str, select: Callable[[ast.Call], ast.expr | None]) -> set[str]:
+    """The string constants that `select` selects in a package's calls of a function."""
+    texts = (path.read_text() for path in ROOT.glob(f"{package}/**/*.py"))
     calls = [
         node
-        for path in ROOT.glob(f"{package}/**/*.py")
-        for node in ast.walk(ast.parse(path.read_text()))
-        if isinstance(node, ast.Call)
+        for text in texts
+        if function in text
+        for node in ast.walk(ast.parse(text))
+        if isinstance(node, ast.Call) and function_name(node) == function
     ]
     return {str(word.value) for call in calls if isinstance(word := select(call), ast.Constant)}
 
@@ -210,13 +212,10 @@ def function_name(call: ast.Call) -> str:
 def test_refusal_reasons_match_the_code() -> None:
     upstream = literals(
         "app",
-        lambda call: (
-            next((word.value for word in call.keywords if word.arg == "reason"), None)
-            if function_name(call) == "UpstreamForbidden"
-            else None
-        ),
+        "UpstreamForbidden",
+        lambda call: next((word.value for word in call.keywords if word.arg == "reason"), None),
     )
     assert sorted(upstream) == sorted(UPSTREAM_REFUSALS)
-    gossip = literals("peerd_gossip", lambda call: call.args[0] if function_name(call) == "MessageRefused" else None)
+    gossip = literals("peerd_gossip", "MessageRefused", lambda call: call.args[0])
     # Reasons for whole filters (peerd_gossip/filters/index.py) and for members (peerd_gossip/roster.py).
     assert sorted(gossip | {"claims_everything", "index_full", "member"}) == sorted(FILTER_REFUSALS)
