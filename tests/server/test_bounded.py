@@ -148,6 +148,7 @@ async def test_incomplete_second_request_is_disconnected(address, short_timeout)
     writer.close()
 
 
+@pytest.mark.system
 async def test_request_timeout_does_not_apply_to_responses(address, short_timeout):
     slow = b"GET /slow HTTP/1.1\r\nHost: x\r\n\r\n"
     assert (await response_to(address, slow)).endswith(b"bytes")

@@ -42,6 +42,7 @@ async def test_stalled_client_is_disconnected(served, file, monkeypatch):
     assert ended == [ClientStalled]
 
 
+@pytest.mark.system
 async def test_client_that_reads_slowly_is_not_stalled(served, file, monkeypatch):
     """It takes longer than the time limit until the buffers have space again."""
     fd, data = file
@@ -68,6 +69,7 @@ async def test_client_that_reads_slowly_is_not_stalled(served, file, monkeypatch
         await asyncio.to_thread(read_slowly, address)
 
 
+@pytest.mark.system
 async def test_slow_client_receives_a_whole_body_from_memory(served, monkeypatch):
     monkeypatch.setattr("app.server.for_clients.STALLED_SECONDS", 1.5)
     body = os.urandom(16 << 20)

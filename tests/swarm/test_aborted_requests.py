@@ -35,7 +35,8 @@ THREADS = 4
 END_BYTES = 60_000
 
 
-async def test_an_aborted_request_frees_its_thread() -> None:
+@pytest.mark.system
+async def test_an_aborted_request_frees_its_thread(monkeypatch: pytest.MonkeyPatch) -> None:
     """A node that sends a byte now and then is never silent for long, but would keep threads from other nodes."""
     is_over = threading.Event()
 
@@ -66,7 +67,10 @@ async def test_an_aborted_request_frees_its_thread() -> None:
             return bytes(sink.data)
 
         try:
-            answers = await asyncio.gather(*(ask(bad) for _ in range(THREADS)), return_exceptions=True)
+            with monkeypatch.context() as patch:
+                patch.setattr("app.swarm.policy.watch.TRICKLE_BYTES_PER_S", len(DATA))
+                patch.setattr("app.swarm.policy.watch.TRICKLE_SECONDS", 1.0)
+                answers = await asyncio.gather(*(ask(bad) for _ in range(THREADS)), return_exceptions=True)
             assert [type(answer) for answer in answers] == [SourceUnavailable] * THREADS
             async with asyncio.timeout(20):
                 assert await ask(good) == DATA
@@ -108,6 +112,7 @@ def test_a_request_that_starts_after_close_is_not_sent() -> None:
             assert accepted.recv(1) == b""
 
 
+@pytest.mark.system
 def test_a_tls_handshake_may_take_as_long_as_the_answer(tmp_path: Path) -> None:
     """For example, if the node's CPUs are busy, or it is far away: its kernel accepts the connection at once."""
     certificates = Certificates(written(tmp_path, new_authority(days=10, now=dt.datetime.now(dt.UTC)), NAME))

@@ -103,6 +103,7 @@ async def test_stream_may_outlast_the_time_out_while_it_progresses(client: Contr
         assert [piece async for piece in answer.body] == [b"b"]
 
 
+@pytest.mark.system
 @pytest.mark.parametrize("end", ["stall", "close", "reset"])
 async def test_unfinished_body_is_no_outage(client: ControlClient, end: str) -> None:
     async def script(asked: Asked, wire: Wire) -> None:

@@ -272,6 +272,7 @@ async def test_silent_upstream_times_out(open_source) -> None:
         assert len(store.asked) == 2, "a time-out is not retried"
 
 
+@pytest.mark.system
 async def test_slow_upstream_gets_more_time_at_next_attempt(open_source, file_at) -> None:
     async def script(asked: Asked, wire: Wire) -> None:
         await asyncio.sleep(1.2)
