@@ -16,6 +16,7 @@ from tests.helm.chart import helm_program
 from tests.support.commands import completed
 from tests.support.conda_programs import conda_folder
 from tests.support.go_programs import folder_of
+from tests.support.needs import installed
 from tests.support.origin import Origin, always
 from tests.support.ports import free_port
 from tests.support.registry import Registry, running_registry
@@ -60,6 +61,7 @@ class Clone:
     """A repository with the files that a release reads."""
 
     def __init__(self, home: Path, oras: Path) -> None:
+        installed("git", "git")
         self.path = home / "clone"
         self.dist = self.path / "dist"
         self._environment = {"HOME": str(home), "PATH": f"{home / 'bin'}:{os.environ['PATH']}", "PLAIN_HTTP": "true"}

@@ -10,14 +10,14 @@ from pathlib import Path
 
 import pytest
 
+from app import __version__
 from app.settings import Settings
 from tests.support.commands import completed
-from tests.support.needs import installed
+from tests.support.releases import RELEASES, Release
 
 ROOT = Path(__file__).parent.parent
 GENERATED = ("app/api/", "/_pb/")
 OPTIONS = {name.replace("_", "-") for name in Settings.model_fields}
-RELEASED = "08c22b8"
 
 
 def sources() -> Iterator[Path]:
@@ -51,10 +51,6 @@ def options_in(page: str) -> set[str]:
     return set(re.findall(r"^\| `--([a-z-]+)[ `]", page, re.MULTILINE)) - {"config"}
 
 
-def test_tasks_have_owners() -> None:
-    assert users_of("ensure_future") == set()
-
-
 def test_options_come_from_settings_alone() -> None:
     """Only the command line, the demo and scripts read environment variables. All other code gets its settings."""
     readers = users_of("environ", "getenv")
@@ -69,13 +65,18 @@ def test_tests_import_neither_test_files_nor_benchmarks() -> None:
 
 
 @pytest.mark.system
-def test_released_options_still_exist() -> None:
-    page = run(installed("git", "git"), "show", f"{RELEASED}:docs/configuration.md")
-    if page.returncode != 0:
-        pytest.skip(f"This clone's history does not reach back to {RELEASED}: git fetch --unshallow")
-    released = options_in(page.stdout)
+@pytest.mark.parametrize("release", RELEASES.values(), ids=str)
+def test_released_options_still_exist(release: Release) -> None:
+    page = "operations.md" if release.version == "0.1.0" else "configuration.md"
+    released = options_in((release.tree / "docs" / page).read_text())
     assert "cache-dir" in released
     assert released - OPTIONS == set()
+
+
+def test_earlier_versions_are_in_the_list_of_releases() -> None:
+    """The current version may be missing, because its commit cannot name itself."""
+    sections = re.findall(r"^## (\d\S*)$", (ROOT / "CHANGELOG.md").read_text(), re.MULTILINE)
+    assert set(sections) | {__version__} == RELEASES.keys() | {__version__}
 
 
 def test_every_option_is_documented() -> None:

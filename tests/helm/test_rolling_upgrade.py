@@ -6,33 +6,18 @@ from pathlib import Path
 
 import pytest
 
-from tests.helm.chart import CHART, ROOT, Document, environment, peerd_of, template
+from tests.helm.chart import CHART, Document, environment, peerd_of, template
 from tests.helm.cluster import Cluster, check_members, running_cluster
 from tests.support import yaml_texts
-from tests.support.needs import installed
+from tests.support.releases import RELEASES
 
 pytestmark = pytest.mark.system
 
-RELEASED = "7d9460c"
-WITH_TAKE_OVER = "08c22b8"
 IMAGE = "peerd:released"
 
 
-@pytest.fixture
-def released(tmp_path: Path, request: pytest.FixtureRequest) -> Path:
-    """A released source tree, from the history of this clone."""
-    commit = getattr(request, "param", RELEASED)
-    archive = subprocess.run([installed("git", "git"), "-C", ROOT, "archive", commit], check=False, capture_output=True)
-    if archive.returncode != 0:
-        pytest.skip(f"This clone's history does not reach back to {commit}: git fetch --unshallow")
-    tree = tmp_path / "released"
-    tree.mkdir()
-    subprocess.run(["tar", "-x", "-C", tree], input=archive.stdout, check=True)
-    shutil.copy(ROOT / "peerd.py", tree)  # With the tree on PYTHONPATH, the `peerd` command starts there.
-    return tree
-
-
-def test_rolling_upgrade_keeps_one_cluster(tmp_path: Path, released: Path) -> None:
+def test_rolling_upgrade_keeps_one_cluster(tmp_path: Path) -> None:
+    released = RELEASES["0.1.0"].tree
     with running_cluster(tmp_path, missing=()) as cluster:
         cluster.images[IMAGE] = released
         cluster.helm("install", "peerd", released / "deploy/helm", "--set", f"peerd.image.ref={IMAGE}")
@@ -51,8 +36,9 @@ def test_rolling_upgrade_keeps_one_cluster(tmp_path: Path, released: Path) -> No
         check_members(cluster)
 
 
-@pytest.mark.parametrize("released", [RELEASED, WITH_TAKE_OVER], indirect=True)
-def test_reused_values_of_released_chart(tmp_path: Path, released: Path) -> None:
+@pytest.mark.parametrize("version", ["0.1.0", "0.1.1"])
+def test_reused_values_of_released_chart(tmp_path: Path, version: str) -> None:
+    released = RELEASES[version].tree
     chart = tmp_path / "chart"
     shutil.copytree(CHART, chart)
     shutil.copy(released / "deploy/helm/values.yaml", chart)
@@ -61,9 +47,9 @@ def test_reused_values_of_released_chart(tmp_path: Path, released: Path) -> None
     assert {secret["secretName"] for secret in secrets} == {"peerd-ca"}
 
 
-@pytest.mark.parametrize("released", [WITH_TAKE_OVER], indirect=True)
-def test_reused_values_keep_their_meaning(tmp_path: Path, released: Path) -> None:
+def test_reused_values_keep_their_meaning(tmp_path: Path) -> None:
     """With `--reuse-values`, values that a release does not have are absent, unless they are set."""
+    released = RELEASES["0.1.1"].tree
     chart = tmp_path / "chart"
     shutil.copytree(CHART, chart)
     shutil.copy(released / "deploy/helm/values.yaml", chart)

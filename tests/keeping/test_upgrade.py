@@ -1,7 +1,5 @@
 """What earlier releases have kept, with their own code from this clone's history."""
 
-import subprocess
-import sys
 from pathlib import Path
 
 import pytest
@@ -10,38 +8,17 @@ from app.demo.registry import serving
 from tests.consent.world import Image, basic
 from tests.keeping.lists import QUICK, goals, wait, write_list
 from tests.operations.images import MIB, NAME, GatedRegistry, image, layer
+from tests.releases.nodes import running_releases
 from tests.support.hub import running_hub
 from tests.support.made import content, digest_of
-from tests.support.needs import installed
-from tests.support.nodes import running_alone
+from tests.support.nodes import end_node
 from tests.support.oci import MANIFEST
 from tests.support.origin import Origin, always, file
+from tests.support.releases import RELEASES
 from tests.upstream.conversation import Asked, Wire, response
 from tests.upstream.registry import write_auths
 
 pytestmark = pytest.mark.system
-
-RELEASES = {"0.3.0": "13c56dbf", "0.4.0": "fe0654bf"}
-
-
-def as_released(tmp_path: Path, version: str) -> list[str]:
-    """Put before a node's command, this runs the release instead."""
-    git = [
-        installed("git", "git"),
-        "-C",
-        Path(__file__).parents[2],
-        "archive",
-        RELEASES[version],
-        "app",
-        "peerd_gossip",
-        "peerd.py",
-    ]
-    if (archive := subprocess.run(git, capture_output=True, check=False)).returncode:
-        pytest.skip(f"This clone's history does not reach back to {version}: git fetch --unshallow")
-    (folder := tmp_path / "release").mkdir()
-    subprocess.run(["tar", "-x", "-C", folder], input=archive.stdout, check=True)
-    (folder / "run.py").write_text("import sys, peerd; del sys.argv[1]; peerd.main()")
-    return [sys.executable, str(folder / "run.py")]
 
 
 def test_kept_content_is_ready_after_the_upgrade_without_upstream(tmp_path: Path, origin: Origin) -> None:
@@ -53,15 +30,17 @@ def test_kept_content_is_ready_after_the_upgrade_without_upstream(tmp_path: Path
         hub.repository("org/old").push({"model.bin": weights})
         options = [*write_list(tmp_path / "peerd.yaml", names), *QUICK, "--upstream-allow", "localhost:*"]
         options += ["--registry", f"{NAME}=http://127.0.0.1:{registry.port}", "--hub", f"hf={hub.url}"]
-        with running_alone(tmp_path, *options, around=as_released(tmp_path, "0.3.0")) as node:
+        with running_releases(tmp_path, [RELEASES["0.3.0"]], *options) as (node,):
             wait(node, *names)
             assert b"peerd_kept_excess_bytes" not in node.ask("/metrics/prometheus").body, "not the release"
             kept_bytes, versions = node.metric("peerd_kept_bytes"), [one["version"] for one in goals(node).values()]
-        registry.delete("old")
-        hub.failing = 500
-        origin.at("/old", always(response(500)))
+            end_node(node)
+            registry.delete("old")
+            hub.failing = 500
+            origin.at("/old", always(response(500)))
 
-        with running_alone(tmp_path, *options) as node:
+            node.upgrade()
+
             wait(node, *names)
             assert (node.metric("peerd_kept_bytes"), node.metric("peerd_kept_only_in_cluster")) == (kept_bytes, 1)
             assert [one["version"] for one in goals(node).values()] == versions
@@ -81,21 +60,24 @@ def test_deleted_private_image_is_pulled_after_the_upgrade_and_a_new_password(tm
             media_type = MANIFEST if data == built.manifest else "application/octet-stream"
             await file(data, Content_Type=media_type, Docker_Content_Digest=digest_of(data))(asked, wire)
 
-    def options() -> list[str]:
-        auth = write_auths(tmp_path, {"reg.test": {"username": "node", "password": password}})
-        return [*listed, *QUICK, "--registry", f"reg.test={origin.url}", "--registry-auth", str(auth)]
+    def write_password() -> Path:
+        return write_auths(tmp_path, {"reg.test": {"username": "node", "password": password}})
 
     built, password, listed = Image.of("private"), "monday", write_list(tmp_path / "peerd.yaml", ["reg.test/app:1"])
     parts = {f"/v2/app/{path}": data for path, data in {**built.by_digest, "manifests/1": built.manifest}.items()}
     at_upstream = dict(parts)
     for path in parts:
         origin.at(path, answer)
-    with running_alone(tmp_path, *options(), around=as_released(tmp_path, "0.4.0")) as node:
+    options = [*listed, *QUICK, "--registry", f"reg.test={origin.url}", "--registry-auth", str(write_password())]
+    with running_releases(tmp_path, [RELEASES["0.4.0"]], *options) as (node,):
         wait(node, "reg.test/app:1")
-    assert '"subject"' not in (tmp_path / node.name / "v2/kept.json").read_text(), "not the release"
-    at_upstream.clear()
-    password = "tuesday"
+        end_node(node)
+        assert '"subject"' not in (node.cache_dir / "v2/kept.json").read_text(), "not the release"
+        at_upstream.clear()
+        password = "tuesday"
+        write_password()
 
-    with running_alone(tmp_path, *options()) as node:
+        node.upgrade()
+
         wait(node, "reg.test/app:1")
         assert {path: node.ask(f"{path}?ns=reg.test").body for path in parts} == parts

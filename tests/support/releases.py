@@ -1,0 +1,79 @@
+"""The list of releases, and their code from this clone's history."""
+
+import atexit
+import shlex
+import shutil
+import tempfile
+from dataclasses import dataclass
+from functools import cached_property
+from pathlib import Path
+
+from tests.support.commands import output_of
+from tests.support.forked import EXECUTABLE
+from tests.support.needs import installed, unavailable
+
+ROOT = Path(__file__).parents[2]
+
+
+@dataclass(frozen=True)
+class Release:
+    """A released version. It runs on the Python packages of this environment."""
+
+    version: str
+    commit: str
+
+    def __str__(self) -> str:
+        return self.version
+
+    @cached_property
+    def tree(self) -> Path:
+        """Its files, without tests and benchmarks. With this folder as PYTHONPATH, `peerd` runs the release."""
+        git = (installed("git", "git"), "-C", ROOT)
+        if not (ROOT / ".git").exists():
+            unavailable("Earlier releases come from git's history, and this folder has none: use `git clone`")
+        if output_of([*git, "rev-parse", "--is-shallow-repository"]).strip() == "true":
+            unavailable("Earlier releases come from git's history, and this clone is shallow: git fetch --unshallow")
+        folder = Path(tempfile.mkdtemp(prefix=f"peerd-{self.version}-"))
+        atexit.register(shutil.rmtree, folder)
+        archive = folder / "release.tar"
+        output_of([*git, "archive", "--output", archive, self.commit, ":!tests", ":!bench"])
+        output_of(["tar", "--extract", "--file", archive, "--directory", folder])
+        archive.unlink()
+        shutil.copy(ROOT / "peerd.py", folder)  # The installed command starts there, and 0.1 has no such module.
+        return folder
+
+    @cached_property
+    def program(self) -> Path:
+        """Its `peerd` command."""
+        return write_command(self.tree / "run-peerd", "env", f"PYTHONPATH={self.tree}", EXECUTABLE)
+
+
+RELEASES = {
+    release.version: release
+    for release in (
+        Release("0.1.0", "7d9460cb19050a6a5489b9f48d4ce1110c4dd1c6"),
+        Release("0.1.1", "08c22b8245748bcdf7c3dcfb27b7309f10e665b1"),  # It reports its version as 0.1.0.
+        Release("0.2.0", "56c5a8fb2d84e02578d190ce65eb3b6285d66daf"),
+        Release("0.3.0", "13c56dbfa04f48cde1cbd0f3d489f0c01bc7a6f5"),
+        Release("0.4.0", "fe0654bf1eae3148c113d64ac7782f4db2cdff56"),
+        Release("0.5.0", "1320a9e09f86b56a968e1524395b23c2bd8f72a2"),
+    )
+}
+"""The oldest first. docs/releasing.md says when to add one."""
+
+
+def since(version: str) -> list[Release]:
+    """The release with this version, and all later ones."""
+    return list(RELEASES.values())[list(RELEASES).index(version) :]
+
+
+def program_of(name: str) -> Path:
+    """The `peerd` command of the release with this version. Any other name is a path."""
+    return RELEASES[name].program if name in RELEASES else Path(name)
+
+
+def write_command(path: Path, *words: str | Path) -> Path:
+    """Write a script that becomes this command, with further arguments. Returns its path."""
+    path.write_text(f'#!/bin/sh\nexec {shlex.join(map(str, words))} "$@"\n')
+    path.chmod(0o755)
+    return path
