@@ -67,7 +67,7 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("names", nargs="*", choices=[*BENCHMARKS, []], help="benchmarks to run (default: all)")
     parser.add_argument("--list", action="store_true", help="list the benchmarks")
-    parser.add_argument("--against", help=f"program of another version, for {', '.join(COMPARING)}; not in the tables")
+    parser.add_argument("--against", help=f"a release or a program, for {', '.join(COMPARING)}; not in the tables")
     arguments = parser.parse_args()
     if arguments.list:
         for name, summary in BENCHMARKS.items():

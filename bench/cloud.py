@@ -1,7 +1,7 @@
 """Measures one node against a registry that limits each connection, as those of clouds do.
 
 Each connection carries 80 Mbit/s, and each response begins after 40 ms. The image has 256 MiB in eight layers, of which
-one has 60 %. The client reads like containerd, but does not unpack. `--against FILE` measures another version in turn
+one has 60 %. The client reads like containerd, but does not unpack. `--against OTHER` measures another version in turn
 with this one. Exits with 1 if the node misses its goals.
 """
 
@@ -24,6 +24,7 @@ from bench.report import check, print_table
 from tests.containerd.fleet import REGISTRY_PORT
 from tests.support.client import Client, in_registry
 from tests.support.oci import image_of, random_layer
+from tests.support.releases import program_of
 
 PORT = 5080
 BYTES_PER_S, DELAY_SECONDS = 10_000_000, 0.04
@@ -84,7 +85,7 @@ def main() -> int:
     """Measure and print the table; returns 1 if a goal is missed."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--rounds", type=int, default=3)
-    parser.add_argument("--against", type=Path, help="program of another version, to compare with")
+    parser.add_argument("--against", type=program_of, help="a release, or the program of another version")
     arguments = parser.parse_args()
     rows, is_met = [], True
     with ExitStack() as stack:

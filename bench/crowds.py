@@ -2,7 +2,7 @@
 
 Such a crowd may be slower than its links allow, but must not flood the registry. The set-up is that of `flashcrowd`.
 The crowd without limits has five rounds, of which the one with the median CPU time counts; the others have one.
-`--against FILE` measures another version in turn with this one. Exits with 1 if a crowd misses its goals.
+`--against OTHER` measures another version in turn with this one. Exits with 1 if a crowd misses its goals.
 
 In the crowd `cells`, the nodes form two levels of cells, as a thousand would. With `--half FILE`, every other node runs
 that version. In the crowd `one-core`, nodes, clients and the registry share one core. It may take any time.
@@ -22,6 +22,7 @@ from pathlib import Path
 from bench.flashcrowd import MIB, Crowd, crowd, published, pull, running_cluster, running_world
 from bench.report import check, print_table
 from tests.support.forked import EXECUTABLE
+from tests.support.releases import program_of
 
 
 @dataclass(frozen=True)
@@ -62,7 +63,7 @@ def main() -> int:
     """Measure and print the table; returns 1 if a goal is missed."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("cases", nargs="*", choices=[*CASES, []], help="crowds to measure (default: all)")
-    parser.add_argument("--against", type=Path, help="program of another version, to compare with")
+    parser.add_argument("--against", type=program_of, help="a release, or the program of another version")
     parser.add_argument("--half", type=Path, help="program of another version, for every other node")
     arguments = parser.parse_args()
     rows: list[tuple[str, ...]] = []

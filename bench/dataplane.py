@@ -2,7 +2,7 @@
 
 nginx has one worker and tcp_nopush off, its fastest settings here.
 
-    python -m bench.dataplane [hot tls cold small] [--rounds 3] [--seconds 2] [--against FILE]
+    python -m bench.dataplane [hot tls cold small] [--rounds 3] [--seconds 2] [--against OTHER]
 
 hot    random ranges of 1 MiB and 64 KiB over 8 connections, and a whole file of 512 MiB, from the cache, through
        `/blobs`
@@ -38,6 +38,7 @@ from pathlib import Path
 from bench.client import Load, Request, load
 from bench.report import print_table
 from bench.servers import Missing, cpu_seconds, free_port, running, running_nginx, running_node
+from tests.support.releases import program_of
 
 MIB = 1 << 20
 SIZE = 512 * MIB
@@ -119,7 +120,7 @@ def main() -> int:
     parser.add_argument("parts", nargs="*", choices=[*PARTS, []], help="parts to run (default: all)")
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--seconds", type=float, default=2.0, help="duration per server and round")
-    parser.add_argument("--against", type=Path, help="program of another version, to compare with")
+    parser.add_argument("--against", type=program_of, help="a release, or the program of another version")
     arguments = parser.parse_args()
     programs = {"peerd, other version": arguments.against} if arguments.against else {}
     programs["peerd"] = None

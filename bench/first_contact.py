@@ -1,6 +1,6 @@
 """Measures a real node's CPU time for a peer's first request, which includes the TLS handshake, and for a further one.
 
-The difference depends on Python's OpenSSL. It is `handshake_seconds` in the simulation. `--against FILE` measures
+The difference depends on Python's OpenSSL. It is `handshake_seconds` in the simulation. `--against OTHER` measures
 another installation in turn with this one.
 """
 
@@ -23,6 +23,7 @@ from bench.servers import cpu_seconds, loop_seconds
 from peerd_gossip import Member
 from tests.containerd.network import network
 from tests.support.hosted import GOSSIP_PORT, PEER_PORT, running_hosted_nodes
+from tests.support.releases import program_of
 
 ROUNDS, REQUESTS = 5, 200
 PATH = f"{content_path(ContentKey('url:absent'))}/stat"
@@ -31,7 +32,7 @@ PATH = f"{content_path(ContentKey('url:absent'))}/stat"
 def main() -> None:
     """Measure and print the table."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--against", type=Path, help="program of another version, to compare with")
+    parser.add_argument("--against", type=program_of, help="a release, or the program of another version")
     other = parser.parse_args().against
     rows = [("peerd", *measure(None)), *([("other version", *measure(other))] if other else [])]
     print_table(("program", "first request", "on the event loop", "further request", "on the event loop"), rows)

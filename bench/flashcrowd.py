@@ -7,7 +7,7 @@ is a real docker-registry, and nginx for `/blobs`, on a host with 200 Mbit/s. Cl
 three in parallel, and compare all bytes. For comparison, the same clients pull directly from upstream: one alone, which
 can use its whole link, and all eight, which share upstream's link. Nodes find each other by Serf, and pull a small
 image first, like nodes of a running cluster. There is one round per image, each with new nodes, and the median round is
-the result. `--against FILE` measures another version in turn with this one. `python -m bench.flashcrowd`; exits with 1
+the result. `--against OTHER` measures another version in turn with this one. `python -m bench.flashcrowd`; exits with 1
 if the slowest node of a flash crowd took more than 1.35 times as long as a single client without peerd, the slowest of
 a rolling update more than 1.05 times, or if upstream sent more than 1.05 copies. `--picture FILE` draws the download
 rate of each node.
@@ -37,6 +37,7 @@ from tests.support.blob_store import BlobStore, running_blob_store
 from tests.support.client import BLOBS_AT_ONCE, Client, at_url, in_registry
 from tests.support.hosted import DOOR, running_hosted_nodes
 from tests.support.oci import OciImage, image_of, random_layer
+from tests.support.releases import program_of
 
 MIB = 1 << 20
 GIB = 1 << 30
@@ -146,7 +147,7 @@ def main() -> int:
     parser.add_argument("--link", type=int, default=100, help="link speed of a node in Mbit/s, in both directions")
     parser.add_argument("--upstream", type=int, default=200, help="link speed of upstream in Mbit/s")
     parser.add_argument("--rounds", type=int, default=3, help="rounds through the nodes")
-    parser.add_argument("--against", type=Path, help="program of another version, to compare with")
+    parser.add_argument("--against", type=program_of, help="a release, or the program of another version")
     parser.add_argument("--picture", type=Path, default=PICTURE)
     arguments = parser.parse_args()
     programs: list[Path | None] = [None, arguments.against] if arguments.against else [None]

@@ -1,6 +1,6 @@
 """Measures how long a container on overlaybd waits for its reads through real nodes, as a multiple of the direct time.
 
-    python -m bench.overlaybd [slow distant fast crowd scattered scan] [--rounds 3] [--against FILE]
+    python -m bench.overlaybd [slow distant fast crowd scattered scan] [--rounds 3] [--against OTHER]
 
 slow       the recorded start of Python (python-start.txt), 200 Mbit/s
 distant    the same, 1 Gbit/s, with a round trip of 30 ms to the registry
@@ -44,6 +44,7 @@ from tests.containerd.network import Host, network
 from tests.support import made
 from tests.support.blob_store import BlobStore, running_blob_store
 from tests.support.hosted import DOOR, running_hosted_nodes
+from tests.support.releases import program_of
 
 DIRECT, COLD, PEER, CROWD = "direct", "cold", "from a peer", "all at once"
 COPIES_MAX = 1.2
@@ -113,7 +114,7 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("cases", nargs="*", choices=[*CASES, []], help="cases to run (default: all)")
     parser.add_argument("--rounds", type=int, default=3)
-    parser.add_argument("--against", type=Path, help="program of another version, to compare with")
+    parser.add_argument("--against", type=program_of, help="a release, or the program of another version")
     arguments = parser.parse_args()
     is_met, rows = True, []
     for name in arguments.cases or CASES:

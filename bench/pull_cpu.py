@@ -1,6 +1,6 @@
 """Measures the CPU time of both nodes while containerd pulls an image from a peer whose containerd has it.
 
-    python -m bench.pull_cpu [--size 512] [--rounds 3] [--against FILE] [--without-sha]
+    python -m bench.pull_cpu [--size 512] [--rounds 3] [--against OTHER] [--without-sha]
 
 Each measurement has new machines, with mutual TLS on links without a limit. It ends when containerd's files have
 replaced the cached layers, so no work is put off beyond it. `--against` measures another version in turn with this one.
@@ -19,6 +19,7 @@ from bench.servers import cpu_seconds
 from bench.topspeed import SETTLE_SECONDS
 from tests.containerd.fleet import Machine, running_fleet
 from tests.support.oci import OciImage, image_of, random_layer
+from tests.support.releases import program_of
 
 
 def main() -> None:
@@ -26,7 +27,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--size", type=int, default=512, help="image size in MiB")
     parser.add_argument("--rounds", type=int, default=3)
-    parser.add_argument("--against", type=Path, help="program of another version, to compare with")
+    parser.add_argument("--against", type=program_of, help="a release, or the program of another version")
     parser.add_argument("--without-sha", action="store_true", help="hide x86's SHA instructions from OpenSSL")
     arguments = parser.parse_args()
     if arguments.without_sha:

@@ -1,6 +1,6 @@
 """Measures the top speed of one cold node: a client reads one blob through it, over links without a limit.
 
-    python -m bench.topspeed [peer upstream distant] [--size 1024] [--rounds 3] [--against FILE]
+    python -m bench.topspeed [peer upstream distant] [--size 1024] [--rounds 3] [--against OTHER]
 
 peer      from a node that has the blob, over mutual TLS. It has restarted since, so no chunk counts as checked
 upstream  from nginx with TLS
@@ -32,6 +32,7 @@ from bench.servers import cpu_seconds, loop_seconds, peak_mib, running_nginx, wa
 from tests.containerd.fleet import REGISTRY_NAME, HostedNode, certificates
 from tests.containerd.network import Host, network
 from tests.support.hosted import running_hosted_nodes
+from tests.support.releases import program_of
 
 CASES = {
     "peer": "a peer, mutual TLS",
@@ -108,7 +109,7 @@ def main() -> int:
     parser.add_argument("cases", nargs="*", choices=[*CASES, []], help="cases to run (default: all)")
     parser.add_argument("--size", type=int, default=1024, help="size of the blob in MiB")
     parser.add_argument("--rounds", type=int, default=3)
-    parser.add_argument("--against", type=Path, help="program of another version, to compare with")
+    parser.add_argument("--against", type=program_of, help="a release, or the program of another version")
     arguments = parser.parse_args()
     programs = {"peerd": None} | ({"other version": arguments.against} if arguments.against else {})
     medians = {}
