@@ -29,7 +29,7 @@ PIP_INSTALL := $(BIN)/python -m pip install --quiet --no-cache-dir --disable-pip
 UV := $(BIN)/uv
 UV_INSTALL := scripts/like_pip.sh $(BIN)/python $(UV) pip install --quiet --cache-dir '$(CACHE)/uv' --python $(BIN)/python
 
-.PHONY: help venv demo on-linux check test test-programs test-tiers soak compare compare-with-faults histories histories-with-faults bench lint generate check-generated lock audit check-versions check-arm64 check-workflows release sign clean clean-cache
+.PHONY: help venv demo on-linux check test test-programs test-tiers soak compare compare-with-faults histories histories-with-faults bench lint generate check-generated lock audit check-releases check-versions check-arm64 check-workflows release sign clean clean-cache
 
 help:  ## List the targets
 	@awk -F ':.*## ' '/^[a-z][a-z0-9-]*:.*## / {printf "  make %-21s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -128,6 +128,9 @@ lock: $(UV)  ## Pin the newest dependencies that pyproject.toml allows
 
 audit: $(UV)  ## Fail if a pinned package of a node has a known vulnerability
 	$(UV) tool run pip-audit --strict --disable-pip --require-hashes --requirement requirements/run.txt
+
+check-releases: $(VENV)/.installed-dev  ## Test upgrades from each release, and clusters of old and new nodes
+	$(BIN)/python -m pytest --numprocesses $(JOBS) --dist worksteal tests/releases
 
 VERSIONS ?= lowest 3.13 3.14
 check-versions: $(VENV)/.installed-run $(UV)  ## Test the lowest allowed dependencies, and the newest on newer Pythons

@@ -1,0 +1,61 @@
+"""Two machines with containerd, whose nodes run a release until they are upgraded."""
+
+from itertools import permutations
+from pathlib import Path
+
+import pytest
+
+from tests.containerd.fleet import REGISTRY_NAME, Machine, running_fleet
+from tests.containerd.kubelet import pull_image
+from tests.releases.nodes import install, upgrade, wait_until_joined
+from tests.support.nodes import end_node
+from tests.support.oci import build_image, image_of, random_layer
+from tests.support.registry import PASSWORD, USER
+from tests.support.releases import Release, since
+
+pytestmark = [pytest.mark.system, pytest.mark.parametrize("release", since("0.3.0"), ids=str)]
+
+BASE = random_layer("base", 10_000)
+
+
+def pull(machine: Machine, name: str) -> None:
+    pull_image(machine.containerd.socket, name, USER, PASSWORD)
+
+
+def test_each_node_prepares_what_the_other_has_pulled(tmp_path: Path, release: Release) -> None:
+    command = install(tmp_path / "peerd", release)
+    with running_fleet(tmp_path, 2, "--prepare", f"{REGISTRY_NAME}/app", with_password=True, peerd=command) as fleet:
+        for machine in fleet.machines:
+            pull(machine, fleet.registry.publish(image_of([BASE], label="first"), "app", "first"))
+        upgrade(fleet.machines[1].node, command)
+        wait_until_joined([machine.node for machine in fleet.machines])
+
+        for first, second in permutations(fleet.machines):
+            tag = f"first-at-{first.node.name}"
+            image = image_of([BASE, random_layer(tag, 3 << 20)], label=tag)
+            name = fleet.registry.publish(image, "app", tag)
+            fleet.wait_until_advertised()
+            pull(first, name)
+            second.node.program.wait_for_log(f"{image.target} (prepared): ready")
+
+            served = second.node.settled_metric("peerd_served_bytes_total")
+            pull(second, name)
+            assert second.node.settled_metric("peerd_served_bytes_total") - served < 10_000
+            layer = image.layers[1]
+            assert fleet.registry.sent_of(str(layer)) == pytest.approx(len(image.blobs[layer]), abs=100)
+
+
+def test_copy_of_an_imported_image_stays_open(tmp_path: Path, release: Release) -> None:
+    """The importing node is gone, so only the record of the upgraded node shows that it is open."""
+    command, image = install(tmp_path / "peerd", release), build_image(seed="imported")
+    target = f"/v2/imported/blobs/{image.layers[0]}?ns={REGISTRY_NAME}"
+    with running_fleet(tmp_path, 2, peerd=command) as fleet:
+        importing, other = fleet.machines
+        fleet.registry.program.end()
+        importing.containerd.import_image(image.save(tmp_path / "image.tar", f"{REGISTRY_NAME}/imported:1"))
+        other.node.program.wait_until(lambda: other.node.ask(target).status == 200, "serving the imported layer")
+        end_node(importing.node)
+
+        upgrade(other.node, command)
+
+        assert other.node.ask(target).body == image.blobs[image.layers[0]]
