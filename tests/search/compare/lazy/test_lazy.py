@@ -23,6 +23,8 @@ from tests.search.compare.lazy.situations import Situation, situation
 pytestmark = pytest.mark.search
 
 EXAMPLES = {
+    "signatures expire while two nodes evict": 7,
+    "a signature expires within a read": 11,
     "forbidden registry": 13,
     "wrong byte, and signatures of an unknown kind expire": 547135753,
     "wrong byte after its signature has expired": 547135886,
