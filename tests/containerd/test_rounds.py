@@ -1,8 +1,10 @@
 """All machines repeatedly pull many images with shared layers. No pull may fail, and nothing may leak."""
 
+import operator
 import random
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import ExitStack
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -23,6 +25,9 @@ ROUNDS = sized(2, soak=20)
 PULLS_AT_ONCE = 5
 IMAGES = 10
 LAYER_BYTES = sized(600 << 10, soak=2 << 20)
+SLACK = {"open socket": 16, "threads": 35, "tasks": 4 * (MACHINES - 1)}
+"""Connection pools, and the threads that use them, may grow up to their limits. Each other node may have a second
+gossip stream, with four tasks. There are more pulls than that."""
 
 
 @pytest.fixture(scope="module")
@@ -57,6 +62,12 @@ def resources(node: Node) -> dict[str, int]:
     }
 
 
+def leaks(node: Node, before: Mapping[str, int]) -> dict[str, int]:
+    """The growth of each resource that has grown too much."""
+    growth = {kind: count - before.get(kind, 0) for kind, count in resources(node).items()}
+    return {kind: count for kind, count in growth.items() if count > SLACK.get(kind, 0)}
+
+
 def pull_all(fleet: Fleet, images: Mapping[str, OciImage], rng: random.Random) -> None:
     """Run five concurrent pulls on each machine, check the images and remove them."""
     chosen = {machine.node.name: rng.sample(sorted(images), PULLS_AT_ONCE) for machine in fleet.machines}
@@ -81,12 +92,7 @@ def test_repeated_pulls_leak_nothing(fleet: Fleet, images: dict[str, OciImage], 
     for _ in range(WARM_ROUNDS, ROUNDS):
         pull_all(fleet, images, rng)
     for machine in fleet.machines:
-        after, earlier = wait_for_stable_resources(machine.node, resources), before[machine.node.name]
-        memory = f"{resident_bytes(machine.node.program.pid) >> 20} MiB"
-        figures(f"Held after {ROUNDS} rounds", {"machine": machine.node.name, **after, "memory": memory})
-        # Connection pools, and the threads that use them, may grow up to their limits.
-        # Each other node may have a second gossip stream, with four tasks. There are more pulls than that.
-        slack = {"open socket": 16, "threads": 35, "tasks": 4 * (MACHINES - 1)}
-        grown = {kind: (earlier.get(kind, 0), now) for kind, now in after.items() if now > earlier.get(kind, 0)}
-        leaks = {kind: both for kind, both in grown.items() if both[1] - both[0] > slack.get(kind, 0)}
-        assert not leaks, "\n".join(open_files(machine.node.program.pid))
+        node = machine.node
+        node.program.wait_until(partial(leaks, node, before[node.name]), "free of leaks", holds=operator.not_)
+        memory = f"{resident_bytes(node.program.pid) >> 20} MiB"
+        figures(f"Held after {ROUNDS} rounds", {"machine": node.name, **resources(node), "memory": memory})

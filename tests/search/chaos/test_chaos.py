@@ -7,7 +7,7 @@ the pull, as the kubelet does. This is allowed only during a real outage of upst
 import random
 import threading
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import ExitStack
 from dataclasses import dataclass
@@ -40,7 +40,6 @@ LIAR = NAMES[-1]
 LINK_MBIT_PER_S = 100
 CLIENTS_AT_ONCE = sized(4, soak=12)
 
-LIARS_FILE = "/file-0"
 IMAGES = sized(2, soak=8)
 LAYER_BYTES = sized(1, soak=3) << 20
 FILES = sized(4, soak=6)
@@ -193,6 +192,17 @@ class Work:
         pytest.fail(f"failed {ATTEMPTS_MAX} times")
 
 
+def provoke_wrong_bytes(environment: Environment, work: Work, lie_counts: Mapping[Lie, int]) -> None:
+    """Let nodes read files that only the liar has, until one asks it. A short run might not do that by chance."""
+    for path in environment.files:
+        work.read_whole(LIAR, path)
+        wait_until_agreed(list(environment.nodes.values()))
+        for name in NAMES:
+            work.read_whole(name, path)
+            if lie_counts[Lie.WRONG_BYTES]:
+                return
+
+
 @pytest.mark.timeout(3000)
 def test_no_request_fails_and_all_data_is_correct(environment: Environment, figures: Figures) -> None:
     servers = [environment.registry.program, environment.blob_store.program]
@@ -205,12 +215,7 @@ def test_no_request_fails_and_all_data_is_correct(environment: Environment, figu
         ExitStack() as stack,
         ThreadPoolExecutor(CLIENTS_AT_ONCE) as threads,
     ):
-        # Only the liar has this file, so other nodes must ask it. In a short run, this might not happen by chance.
-        work.read_whole(LIAR, LIARS_FILE)
-        wait_until_agreed(list(environment.nodes.values()))
-        for name in NAMES:
-            if not lie_counts[Lie.WRONG_BYTES]:
-                work.read_whole(name, LIARS_FILE)
+        provoke_wrong_bytes(environment, work, lie_counts)
         stack.enter_context(faults.running())
         rng = random.Random(SEED)
         futures = [threads.submit(job) for job in work.jobs(rng)]
