@@ -21,6 +21,8 @@ from app.content.manifest_document import Platform
 from app.demo.image import Image, make_image
 from app.demo.registry import Registry
 from app.demo.steps import SentBlob, Step, Traffic, problems_in
+from tests.support.commands import completed
+from tests.support.forked import EXECUTABLE
 from tests.support.waiting import wait_until
 from tests.support.wire import Wire
 
@@ -141,16 +143,22 @@ def children(pid: int) -> list[int]:
 
 
 @pytest.mark.system
-def test_demo_succeeds_and_leaves_no_files(tmp_path: Path) -> None:
-    demo = start(log=tmp_path / "log")
-    code = demo.wait(120)
-    output = (tmp_path / "log").read_text()
-    assert code == 0, output
+def test_demo_succeeds_next_to_another_app_and_leaves_no_files(tmp_path: Path) -> None:
+    """Many projects call their package `app`. The command and its child processes must import their own."""
+    project, temporary = tmp_path / "project", tmp_path / "temporary"
+    (project / "app").mkdir(parents=True)
+    (project / "app" / "__init__.py").write_text("raise SystemExit('the other app was imported')")
+    temporary.mkdir()
+    environment = os.environ | {"PYTHONPATH": str(project), "TMPDIR": str(temporary)}
+    demo = completed([EXECUTABLE, "demo", "--image-size", "2MiB"], cwd=project, env=environment, timeout=120)
+    output = demo.stdout + demo.stderr
+    assert demo.returncode == 0, output
+    assert "All digests are correct" in demo.stdout
     assert len(re.findall(r"The registry sent [\d.]+ copies for 3 nodes", output)) == 2
     assert re.search(r"would have sent +12\.\d MiB", output)
     assert len(output.splitlines()) < 24
     assert max(map(len, output.splitlines())) <= 80
-    assert [path.name for path in tmp_path.iterdir()] == ["log"]
+    assert not list(temporary.iterdir())
 
 
 @pytest.mark.system
