@@ -17,6 +17,7 @@ from tests.support.oci import INDEX, blobs_of, descriptor, document
 from tests.support.origin import Origin, always, file
 from tests.support.ports import free_port
 from tests.support.registry import AUTHORIZATION, PASSWORD, USER, Registry
+from tests.support.side_by_side import side_by_side
 from tests.upstream.conversation import Asked, Wire, response
 
 pytestmark = pytest.mark.system
@@ -136,6 +137,7 @@ def test_registry_without_the_api(node: Node, registry: Registry, tmp_path: Path
     assert sorted(listed.stdout.split()) == ["v1", "v2", "v3"]
 
 
+@side_by_side
 @pytest.mark.parametrize("failing", ["referrers", "tag"])
 @pytest.mark.parametrize("status", [403, 500])
 def test_copy_fails_if_referrers_cannot_be_read(

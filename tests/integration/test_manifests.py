@@ -3,6 +3,8 @@
 import gzip
 import json
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 
 import httpx
 import pytest
@@ -213,13 +215,21 @@ def test_blobs_and_manifests_are_served_on_their_own_paths(nodes: list[Node], re
     with httpx.Client(base_url=registry.url, headers={"Accept": f"{INDEX}, {MANIFEST}"}, trust_env=False) as client:
         expected = {place: client.head(place).status_code == 200 for place in places}
     assert {expected[f"/v2/kinds/{kind}/{digests[0]}"] for kind in ("blobs", "manifests")} == {True, False}
-    for node in nodes[:2]:
-        assert node.ask("/v2/kinds/manifests/index?ns=real.test").status == 200
-        for place in [*places, *places]:
+
+    def check(node: Node, digest: str) -> None:
+        for place in (place for place in places if place.endswith(digest)):
             for method in ("HEAD", "GET"):
                 reply = node.ask(f"{place}?ns=real.test", method=method)
                 assert reply.status == (200 if expected[place] else 404), (method, place)
-                assert reply.status == 404 or method == "HEAD" or place.endswith(made.digest_of(reply.body))
+                assert reply.status == 404 or method == "HEAD" or made.digest_of(reply.body) == digest
+
+    for node in nodes[:2]:
+        assert node.ask("/v2/kinds/manifests/index?ns=real.test").status == 200
+        for _ in range(2):
+            check(node, digests[0])
+            # At the same time, because the registry answers 500 for some, which nodes retry after pauses.
+            with ThreadPoolExecutor(len(digests)) as clients:
+                list(clients.map(partial(check, node), digests[1:]))
 
 
 @pytest.mark.parametrize("command", [["pull"], ["preheat", "--nodes", "1"]], ids=["pull", "preheat"])

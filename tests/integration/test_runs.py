@@ -10,21 +10,23 @@ from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.system
 
-CHUNKS = 160
-SIZE = CHUNKS << 20
+SIZE = 160 << 20
+"""Of the file that others join: its download must still run when they do."""
 
 
 def test_requests_to_upstream_and_to_a_peer_have_several_chunks(nodes: list[Node], blob_store: BlobStore) -> None:
     first, second, _ = nodes
-    url, data = blob_store.publish("alone", SIZE)
+    chunks = 48
+    size = chunks << 20
+    url, data = blob_store.publish("alone", size)
     target = f"/blobs/{url}"
     assert first.ask(target).body == data
     assert max(line.count for line in blob_store.log()) > 1 << 20
     wait_until_agreed(nodes)
     assert second.ask(target).body == data
-    second.wait_for_metric("peerd_received_bytes_total", SIZE, source="peer")
-    assert second.settled_metric("peerd_peer_response_speed_mib_per_second_count") < CHUNKS
-    assert blob_store.sent_of("/alone") < SIZE + 100
+    second.wait_for_metric("peerd_received_bytes_total", size, source="peer")
+    assert second.settled_metric("peerd_peer_response_speed_mib_per_second_count") < chunks
+    assert blob_store.sent_of("/alone") < size + 100
 
 
 def copies_when_others_join(nodes: list[Node], blob_store: BlobStore, name: str) -> float:
