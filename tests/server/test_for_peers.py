@@ -36,6 +36,7 @@ from tests.server.responding import Serve, begin
 from tests.server.serving import send_file
 from tests.support.certificates import written
 from tests.support.needs import installed
+from tests.support.seeds import sized
 from tests.support.waiting import until
 
 DATA = os.urandom(5 * PIECE_BYTES + 4321)
@@ -144,7 +145,7 @@ async def test_slow_client_gets_all_bytes(tls, file):
     await as_client(tls, sending(file), read_responses)
 
 
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", range(sized(1, soak=3)))
 async def test_parallel_clients_get_their_own_bytes(tls, file, seed):
     """Some clients disconnect early."""
     whole: list[bool] = []

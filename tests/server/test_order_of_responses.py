@@ -28,6 +28,7 @@ from app.routes.responses.shortcut import Shortcut
 from app.server.listener import Listener
 from tests.content.core import CHUNK, Behaviour, FakeSource, RunningCore, pattern, running_core
 from tests.server.serving import for_clients
+from tests.support.seeds import sized
 
 SIZE = 64 * CHUNK
 DATA = pattern(SIZE, seed=3)
@@ -148,7 +149,7 @@ class Client:
         return "all answered"
 
 
-@pytest.mark.parametrize("seed", range(24))
+@pytest.mark.parametrize("seed", range(sized(8, soak=24)))
 async def test_responses_arrive_in_the_order_of_their_requests(tmp_path: Path, seed: int) -> None:
     rng, transfers = random.Random(seed), Transfers(sent=lambda *_: None)
     with ThreadPoolExecutor(8) as executor:
