@@ -65,6 +65,20 @@ class Host:
             command = ("tc", "-n", namespace, "qdisc", "replace", "dev", device, "root", "tbf", *rate)
             subprocess.run(command, check=True, timeout=10)
 
+    def limit_connection_attempts(self, count: int) -> None:
+        """Let the kernel give up a connection after this many unanswered packets: 3 s for two, and 7 s for three.
+
+        containerd would wait for 30 s.
+        """
+
+        def configure() -> None:
+            settings = Path("/proc/sys/net/ipv4")  # Also for IPv6.
+            (settings / "tcp_syn_retries").write_text(str(count - 1))
+            for linear in settings.glob("tcp_syn_linear_timeouts"):  # Further attempts since Linux 6.5.
+                linear.write_text("0")
+
+        self.inside(configure)
+
     @contextmanager
     def unplugged(self) -> Iterator[None]:
         """Disconnect this host within this block. Peers get no notification, as with a pulled cable."""

@@ -1,0 +1,57 @@
+"""Pulls by tag like a kubelet, from another node, while the registry is stopped."""
+
+from collections.abc import Callable, Iterator
+from pathlib import Path
+
+import pytest
+
+from tests.containerd.entrances import ENTRANCES, Site, old_tags, pull_all, running_site
+from tests.containerd.fleet import REGISTRY_NAME
+from tests.containerd.kubelet import pull_image
+from tests.containerd.releases import Programs, with_each_release
+from tests.support.oci import build_image
+
+pytestmark = [pytest.mark.system, with_each_release]
+
+
+@pytest.fixture(scope="module")
+def site(programs: Programs, new_folder: Callable[[], Path]) -> Iterator[Site]:
+    with running_site(new_folder(), programs) as site:
+        site.fleet.machines[1].host.limit_connection_attempts(2)  # For each of four dead addresses.
+        yield site
+
+
+def test_pull_by_tag_from_another_node_while_the_registry_is_stopped(site: Site) -> None:
+    first, second = site.fleet.machines
+    images = {one: site.push(one, "before the outage") for one in ENTRANCES.values() if not one.delay_seconds}
+    # peerd cannot find out whether the images of a registry that it never reaches are public.
+    unknown = [one for one in images if one.is_proxied]
+    public = {one: str(image.config) for one, image in images.items() if one not in unknown}
+    pull_all(first, images)
+    site.fleet.wait_until_advertised()
+    site.relays.stop()
+    try:
+        with site.fleet.registry.program.stopped():
+            assert pull_all(second, public) == public
+            targets = [f"/v2/app{one.port}/manifests/{images[one].target}?ns={one.name}" for one in unknown]
+            assert [second.node.ask(target).status for target in targets] == [404] * len(unknown)
+    finally:
+        site.relays.start()
+    assert old_tags(second) >= len(public)
+    assert second.node.program.log.read_text().count("serving the last known version") == old_tags(second)
+
+
+def test_imported_image_is_pulled_by_tag_under_its_own_name_only(site: Site, tmp_path: Path) -> None:
+    """As in an air-gapped cluster."""
+    first, second = site.fleet.machines
+    image = build_image(seed="imported", layers=2, layer_size=20_000)
+    first.containerd.import_image(image.save(tmp_path / "image.tar", f"{REGISTRY_NAME}/imported:1"))
+    first.node.program.wait_until(lambda: any(one["key"] == str(image.target) for one in first.contents()), "sharing")
+    site.fleet.wait_until_advertised()
+    with site.fleet.registry.program.stopped():
+        for name in (
+            f"other/blobs/{image.layers[0]}?ns={REGISTRY_NAME}",
+            f"imported/blobs/{image.layers[0]}?ns=containerd",
+        ):
+            assert [machine.node.ask(f"/v2/{name}").status for machine in (first, second)] == [404, 404]
+        assert pull_image(second.containerd.socket, f"{REGISTRY_NAME}/imported:1") == str(image.config)
