@@ -18,11 +18,15 @@ _TLS_HANDSHAKE = b"\x16"
 
 @dataclass
 class TinyRegistry:
-    """Serves `image` below `root`; without one, answers 404 to all requests."""
+    """Serves `image` below `root`; without one, answers 404 to all requests.
+
+    With a `challenge`, it answers requests below `root` with 401 and this `WWW-Authenticate`.
+    """
 
     image: OciImage | None
     order: list[str]
     root: str
+    challenge: str = ""
     port: int = 0
     url: str = ""
     asked: list[str] = field(default_factory=list)
@@ -47,6 +51,9 @@ class _Handler(Handler):
         registry.namespaces.update(parse_qs(parts.query).get("ns", []))
         registry.namespace_headers.add(self.headers.get("OCI-Namespace"))
         registry.order.append(registry.url)
+        if registry.challenge and parts.path.startswith(registry.root):
+            self.send(401, b"", {"WWW-Authenticate": registry.challenge})
+            return
         image, reference = registry.image, parts.path.rpartition("/")[2]
         digest = image and (Digest.parse(reference) if reference.startswith("sha256:") else image.target)
         if image is None or digest not in image.blobs or not parts.path.startswith(registry.root):
