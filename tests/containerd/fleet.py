@@ -101,13 +101,17 @@ class Machine:
     def pull(self, name: str, *options: str, mirrored: bool = True) -> float:
         """Pull and unpack an image with `ctr`. Returns how many seconds it took. Fails if the pull failed."""
         began = time.monotonic()
-        self.containerd.ctr(*self._pull(name, options, mirrored=mirrored))
+        self.containerd.ctr("images", "pull", *options, *self._source(name, mirrored=mirrored))
         return time.monotonic() - began
+
+    def fetch(self, name: str, *, mirrored: bool = True) -> None:
+        """Download an image like `pull`, but do not unpack it, which is most of containerd's work."""
+        self.containerd.ctr("content", "fetch", *self._source(name, mirrored=mirrored))
 
     @contextmanager
     def pulling(self, name: str, *options: str) -> Iterator["Pull"]:
         """Start the same pull, and wait for it at the end of this block."""
-        pull = Pull(self.containerd.begin(*self._pull(name, options, mirrored=True)), self.node)
+        pull = Pull(self.containerd.begin("images", "pull", *options, *self._source(name, mirrored=True)), self.node)
         try:
             yield pull
             pull.wait()
@@ -115,9 +119,9 @@ class Machine:
             pull.process.kill()
             pull.process.communicate()
 
-    def _pull(self, name: str, options: Sequence[str], *, mirrored: bool) -> list[object]:
+    def _source(self, name: str, *, mirrored: bool) -> list[object]:
         hosts = self.mirrors if mirrored else self.plain
-        return ["images", "pull", *self.containerd.programs.one_platform, "--hosts-dir", hosts, *options, name]
+        return [*self.containerd.programs.one_platform, "--hosts-dir", hosts, name]
 
     def run(self, name: str, *command: str) -> str:
         """The output of a command in a new container of an image."""

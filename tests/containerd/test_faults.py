@@ -21,16 +21,18 @@ from tests.support.tables import Figures
 pytestmark = pytest.mark.system
 
 MIB = 1 << 20
-LAYER_BYTES = 20 * MIB
-BEGUN_BYTES = MIB
+CHUNK_BYTES = 256 << 10
+LAYER_BYTES = 20 * CHUNK_BYTES
+BEGUN_BYTES = CHUNK_BYTES
 """Less than a run. A node fetches a layer's runs in parallel, so the client may get all but the first in one burst."""
 
-LINK_MBIT_PER_S = 300
+LINK_MBIT_PER_S = 150
 """Maximum rate at which a host sends."""
 
-SLOW_MBIT_PER_S = 80
+SLOW_MBIT_PER_S = 20
 """Slow enough to cause a fault within a layer, even if this machine is busy."""
 
+SMALL_CHUNKS = ("--chunk-size", str(CHUNK_BYTES))
 REPOSITORY = "team/app"
 NAME = f"{REGISTRY_NAME}/{REPOSITORY}:1"
 
@@ -47,7 +49,7 @@ def image() -> OciImage:
 @pytest.fixture(scope="module")
 def fleet(new_folder: NewFolder, image: OciImage) -> Iterator[Fleet]:
     """Machine A, which may have the image, and machine B, which pulls it."""
-    with running_fleet(new_folder(), 2) as fleet:
+    with running_fleet(new_folder(), 2, *SMALL_CHUNKS) as fleet:
         fleet.machines[0].host.limit(LINK_MBIT_PER_S)
         publish(fleet, image)
         yield fleet
@@ -80,7 +82,7 @@ def note(request: pytest.FixtureRequest, image: OciImage, figures: Figures) -> N
 
     def note(machine: Machine, seconds: float) -> None:
         assert machine.has(image)
-        figures("A pull of 40 MiB", {"fault": fault, "seconds": f"{seconds:.1f}"})
+        figures("A pull of 10 MiB", {"fault": fault, "seconds": f"{seconds:.1f}"})
 
     return note
 
@@ -174,7 +176,7 @@ def test_layer_in_cache_of_peer_is_corrupt(fleet: Fleet, b: Machine, image: OciI
 
 
 def test_registry_requires_password(new_folder: NewFolder, image: OciImage, note: Note) -> None:
-    with running_fleet(new_folder(), 1, with_password=True) as fleet:
+    with running_fleet(new_folder(), 1, *SMALL_CHUNKS, with_password=True) as fleet:
         publish(fleet, image)
         (a,) = fleet.machines
         seconds = a.pull(NAME, "--user", CREDENTIALS)
@@ -182,11 +184,11 @@ def test_registry_requires_password(new_folder: NewFolder, image: OciImage, note
         note(a, seconds)
 
 
-@pytest.mark.parametrize("free_mib", [12, 0])
+@pytest.mark.parametrize("free_mib", [3, 0])
 def test_cache_disk_is_full(new_folder: NewFolder, image: OciImage, note: Note, free_mib: int) -> None:
     with (
-        memory_disk(new_folder(), 24 * MIB) as small_disk,
-        running_fleet(new_folder(), 1, "--cache-dir", str(small_disk / "cache")) as fleet,
+        memory_disk(new_folder(), 6 * MIB) as small_disk,
+        running_fleet(new_folder(), 1, *SMALL_CHUNKS, "--cache-dir", str(small_disk / "cache")) as fleet,
     ):
         publish(fleet, image)
         (a,) = fleet.machines

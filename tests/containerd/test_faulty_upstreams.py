@@ -22,14 +22,15 @@ from tests.upstream.conversation import Asked, Script, Wire, part, response
 
 pytestmark = pytest.mark.system
 
-CHUNK_BYTES = 1 << 20
+CHUNK_BYTES = 256 << 10
 FORBIDDEN_STATUSES = (408, 429)
 """peerd must not send these: containerd would repeat the request five times immediately, instead of falling back to
 the registry."""
 
 
 def running_node(folder: Path, origin: Origin) -> AbstractContextManager[Node]:
-    return running_alone(folder, "--registry", f"trap.test={origin.url}", "--mirror-timeout", "500ms")
+    options = ("--registry", f"trap.test={origin.url}", "--mirror-timeout", "500ms", "--chunk-size", str(CHUNK_BYTES))
+    return running_alone(folder, *options)
 
 
 @pytest.fixture(scope="module")

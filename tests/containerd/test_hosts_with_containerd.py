@@ -18,6 +18,13 @@ from tests.upstream.certificates import Authority
 pytestmark = [pytest.mark.system, with_each_release]
 
 
+@pytest.fixture
+def containerd(running_containerd: Containerd) -> Containerd:
+    """A containerd without images."""
+    running_containerd.remove_images()
+    return running_containerd
+
+
 def pull(containerd: Containerd, hosts_dir: Path, name: str) -> str:
     """Pull an image with containerd's client. Returns its log."""
     result = containerd.ctr(

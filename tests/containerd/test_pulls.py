@@ -3,7 +3,7 @@
 import hashlib
 import shutil
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
@@ -33,9 +33,9 @@ def busybox() -> bytes:
 
 @pytest.fixture(scope="module")
 def make_image(busybox: bytes) -> Callable[[str], OciImage]:
-    """Creates images with a shell and 24 MiB of random data."""
+    """Creates images with a shell and 6 MiB of random data."""
     return lambda label: image_of(
-        [layer({"bin/busybox": busybox}), *(random_layer(f"{label}/{n}", 8 * MIB) for n in range(3))], label=label
+        [layer({"bin/busybox": busybox}), *(random_layer(f"{label}/{n}", 2 * MIB) for n in range(3))], label=label
     )
 
 
@@ -63,7 +63,7 @@ def test_kubelet_pulls_from_peers(fleet: Fleet, make_image: Callable[[str], OciI
     before = sum(a.served().values())
     assert pull_image(a.containerd.socket, name) == str(image.config)
     assert a.has(image)
-    assert sum(a.served().values()) - before > 24 * MIB, "containerd uses the mirror in its config_path"
+    assert sum(a.served().values()) - before > 6 * MIB, "containerd uses the mirror in its config_path"
     fleet.wait_until_advertised()
     request_count = len(fleet.registry.log())
     for machine in (b, c):
@@ -73,12 +73,12 @@ def test_kubelet_pulls_from_peers(fleet: Fleet, make_image: Callable[[str], OciI
     assert not [line for line in fleet.registry.log()[request_count:] if "/blobs/" in line.target]
 
 
-def pull_before_peerd_starts(machine: Machine, name: str) -> None:
-    """Pull an image while the node is stopped, and start the node with an empty cache."""
+def fetch_before_peerd_starts(machine: Machine, name: str) -> None:
+    """Download an image while the node is stopped, and start the node with an empty cache."""
     node = machine.node
     node.program.end()
     shutil.rmtree(machine.cache_dir)
-    machine.pull(name, mirrored=False)
+    machine.fetch(name, mirrored=False)
     node.program.start_again()
     node.program.wait_until(lambda: node.members()[node.name]["keys"] > 0, "sharing what containerd has")
 
@@ -88,10 +88,11 @@ def test_existing_image_is_shared_without_registry(fleet: Fleet, registry_state:
     a, b = fleet.machines[holder], fleet.machines[2]
     image = build_image(seed=f"before {registry_state}", layers=2, layer_size=5 * MIB)
     name = fleet.registry.publish(image, f"team/before-{registry_state}")
-    pull_before_peerd_starts(a, name)
+    fetch_before_peerd_starts(a, name)
     record = Layout(a.cache_dir).consent(hashlib.sha256(str(image.target).encode()).hexdigest())
     a.node.program.wait_until(record.exists, "learning that the image is public")
     fleet.wait_until_advertised()
+    b.host.limit_connection_attempts(3)  # That still takes longer than --mirror-timeout.
     away = fleet.registry.program.stopped() if registry_state == "stopped" else fleet.registry.host.unplugged()
     with a.node.counting("peerd_uploaded_bytes_total", AtLeast(10 * MIB)), away:
         b.pull(name)
@@ -101,16 +102,32 @@ def test_existing_image_is_shared_without_registry(fleet: Fleet, registry_state:
     assert not kept & {str(digest) for digest in image.digests}, "A has no second copy"
 
 
+@pytest.fixture(scope="module")
+def large_image(fleet: Fleet) -> tuple[OciImage, str]:
+    """An image in the registry, and its name."""
+    image = build_image(seed="large", layers=1, layer_size=LARGE_LAYER_BYTES)
+    return image, fleet.registry.publish(image, "team/large")
+
+
+@pytest.fixture
+def forgetting(fleet: Fleet) -> Iterator[None]:
+    """Removes all images from the machines after the test."""
+    yield
+    fleet.forget()
+
+
+@pytest.mark.usefixtures("forgetting")
 @pytest.mark.parametrize("holder", [0, 1], ids=["files", "API"])
-def test_first_pull_from_containerd_of_peer_takes_nothing_from_registry(fleet: Fleet, holder: int) -> None:
+def test_first_pull_from_containerd_of_peer_takes_nothing_from_registry(
+    fleet: Fleet, large_image: tuple[OciImage, str], holder: int
+) -> None:
     """The peer hashes the whole layer before it sends the first chunk, which takes longer than a usual response."""
     a, b = fleet.machines[holder], fleet.machines[2]
-    image = build_image(seed=f"first {holder}", layers=1, layer_size=LARGE_LAYER_BYTES)
-    name = fleet.registry.publish(image, f"team/first-{holder}")
-    pull_before_peerd_starts(a, name)
+    image, name = large_image
+    fetch_before_peerd_starts(a, name)
     fleet.wait_until_advertised()
     before = fleet.registry.sent(image)
-    b.pull(name)
+    b.fetch(name)
     assert b.has(image)
     assert fleet.registry.sent(image) - before < LARGE_LAYER_BYTES / 100
 
@@ -119,7 +136,7 @@ def test_deleted_image_is_withdrawn(fleet: Fleet, figures: Figures) -> None:
     a, b, _ = fleet.machines
     image = build_image(seed="deleted", layers=2, layer_size=MIB)
     name = fleet.registry.publish(image, "team/deleted")
-    pull_before_peerd_starts(a, name)
+    fetch_before_peerd_starts(a, name)
     fleet.wait_until_advertised()
     held = b.node.members()["a"]["keys"]
     a.containerd.ctr("images", "rm", name)
