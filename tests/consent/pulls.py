@@ -1,11 +1,17 @@
 """Requests that clients make for the content of a `World`."""
 
+from collections.abc import Collection
+from concurrent.futures import ThreadPoolExecutor
+
 from tests.consent.in_process import LocalNode
 from tests.consent.world import ALICE, TOKEN, World
 from tests.support.nodes import Node
 
 NOW = ("--tag-ttl", "0s", "--consent-ttl", "0s")
 WEIGHTS = "/hf/org/{}/resolve/main/model.bin"
+
+Request = tuple[str, str | None]
+"""A target, and a value of `Authorization`."""
 
 
 def image(world: World, repository: str, *, as_: str | None = None) -> dict[str, bytes]:
@@ -15,7 +21,7 @@ def image(world: World, repository: str, *, as_: str | None = None) -> dict[str,
     return {f"/v2/{as_ or repository}/{path}?ns=reg.test": data for path, data in paths.items()}
 
 
-def private_content(world: World) -> dict[tuple[str, str | None], bytes]:
+def private_content(world: World) -> dict[Request, bytes]:
     """Content of each kind, by target and the credential that it needs."""
     return {
         **{(target, ALICE): data for target, data in image(world, "alice/app").items()},
@@ -30,3 +36,9 @@ def gets(node: Node | LocalNode, target: str, authorization: str | None = None, 
     headers["If-None-Match"] = '"another"'
     reply = node.ask(target, headers=headers | ({"Authorization": authorization} if authorization else {}))
     return reply.body if reply.status == 200 else None
+
+
+def gets_all(node: Node, requests: Collection[Request], **headers: str) -> dict[Request, bytes | None]:
+    """The same for several requests at a time. In an outage, each waits for the node's retries."""
+    with ThreadPoolExecutor(len(requests)) as threads:
+        return dict(zip(requests, threads.map(lambda request: gets(node, *request, **headers), requests), strict=True))

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.consent.pulls import NOW, WEIGHTS, gets, image, private_content
+from tests.consent.pulls import NOW, WEIGHTS, gets, gets_all, image, private_content
 from tests.consent.world import ALICE, BOB, TOKEN, World
 from tests.support import made
 from tests.support.nodes import Node, running_nodes, wait_until_agreed
@@ -45,11 +45,10 @@ def test_accepted_credentials_work_on_another_node_after_a_restart_in_an_outage(
         world.cause(trouble)
         restart(first)
         wait_until_agreed([first, second])
-        for (target, authorization), data in private.items():
-            assert (
-                gets(second, target.replace("sig=right", "sig=forged"), BOB if authorization else None, **old) is None
-            )
-            assert gets(second, target, authorization, **old) == data
+        forged = [(target.replace("sig=right", "sig=forged"), login and BOB) for target, login in private]
+        assert gets_all(second, forged, **old) == dict.fromkeys(forged)
+        assert gets_all(second, private, **old) == private
+        assert gets_all(second, forged, **old) == dict.fromkeys(forged), "also once this node has the content"
         challenge = second.ask(next(iter(private))[0], headers={"User-Agent": "containerd/v2.2.0", **old})
         assert (challenge.status, challenge.headers["www-authenticate"]) == (401, 'Basic realm="peerd"')
     secrets = [ALICE.split()[1].encode(), b"sig=right", TOKEN.split()[1].encode()]
@@ -115,10 +114,11 @@ def test_what_a_hub_said_about_a_private_model_is_not_served_by_digest(
         wait_until_agreed(nodes)
         digests = {one["digest"] for one in json.loads(nodes[0].ask("/api/v1/contents").body)["contents"]}
         assert len(digests) >= 4
+        registries = ("reg.test", world.hub.url.removeprefix("http://"))
+        requests = [(f"/v2/open/app/blobs/{digest}?ns={name}", None) for name in registries for digest in digests]
         world.cause("500")
         for node in nodes:
-            for registry in ("reg.test", world.hub.url.removeprefix("http://")):
-                assert not any(gets(node, f"/v2/open/app/blobs/{digest}?ns={registry}") for digest in digests)
+            assert not any(gets_all(node, requests).values())
 
 
 def test_tag_of_a_private_repository_costs_one_refusal_in_a_cluster(world: World, tmp_path: Path) -> None:
