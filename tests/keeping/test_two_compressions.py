@@ -29,8 +29,9 @@ def test_kubelet_pulls_it_after_the_registry_has_deleted_it(tmp_path: Path) -> N
     index["manifests"] += json.loads(other.blobs[other.target])["manifests"][:1]
     image.target = Digest.of(data := json.dumps(index).encode())
     image.blobs[image.target] = data
-    with running_fleet(tmp_path, 1, *write_list(config, []), *QUICK, containerd=containerd) as fleet:
-        (machine,) = fleet.machines
+    # Two machines, because a node that finds no other waits for 15 s before it keeps anything.
+    with running_fleet(tmp_path, 2, *QUICK, own={"a": write_list(config, [])}, containerd=containerd) as fleet:
+        machine, _ = fleet.machines
         fleet.registry.publish(other, "vendor/app", "other")
         name, node = fleet.registry.publish(image, "vendor/app"), machine.node
         write_list(config, [name])
