@@ -146,6 +146,7 @@ def test_refusal_of_a_tag_counts_although_the_anonymous_request_after_it_fails(
         assert not any(gets(node, target, ALICE) for target in private)
 
 
+@pytest.mark.system
 @pytest.mark.parametrize("consent", ["auto", "cluster"])
 def test_slow_or_limited_login_is_no_outage(world: World, tmp_path: Path, consent: str) -> None:
     manifest, path = world.images["alice/app"].manifest, "/v2/locked/manifests/"

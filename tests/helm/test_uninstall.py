@@ -5,10 +5,14 @@ import sys
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
+import pytest
+
 from tests.helm.api_server import ADMINISTRATOR, DAEMON_SET_STATUS, ApiServer
 from tests.helm.chart import CHART, Document
 from tests.support.commands import completed
 from tests.support.waiting import wait_until
+
+pytestmark = pytest.mark.system
 
 SCRIPT = CHART / "files" / "uninstall.py"
 NODES = 250

@@ -275,6 +275,7 @@ class TestFaults:
         assert failed["involvedObject"]["namespace"] == NAMESPACE
 
 
+@pytest.mark.system
 def test_imported_modules() -> None:
     script = (
         "import sys, app.main\n"
