@@ -62,6 +62,10 @@ async def test_entry_is_read(tmp_path: Path) -> None:
         assert list(cache.advertised()) == [str(DIGEST), f"{DIGEST}#0"]
 
 
+def test_kind_of_a_blob() -> None:
+    assert '"kind": "blob"' in Meta(KEY, len(DATA), 4).to_json()
+
+
 def test_record_of_an_evicted_chunk(tmp_path: Path) -> None:
     checksum = b"c" * 32
     stored = bytes.fromhex("0263636363636363636363636363636363636363636363636363636363636363633255cd73")

@@ -59,6 +59,16 @@ def test_path_of_a_private_key() -> None:
     assert protocol.content_path(ContentKey("sha256:a@!hub.test:443")) == "/contents/sha256:a@%21hub.test:443"
 
 
+def test_sizes_above_which_older_nodes_reject_a_request() -> None:
+    assert protocol.CHUNK_SIZE_MAX == 64 << 20
+    assert protocol.DOCUMENT_SIZE_MAX == 64 << 10
+    assert protocol.FIELD_CHUNKS_MAX == 32_768
+
+
+def test_checksums_of_a_run_are_read() -> None:
+    assert protocol.parse_checksums(f"{'01' * 32},{'02' * 32}") == [b"\x01" * 32, b"\x02" * 32]
+
+
 def test_bit_fields() -> None:
     assert protocol.write_bits(0b10_0000_0101, 10, 0) == "0:BQI="
     assert protocol.read_bits("8:BQI=") == 0b10_0000_0101 << 8
