@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 
 from app.content.reference import parse_reference
+from app.keeping.formats import ranked
 from app.keeping.goal import Goal
-from app.keeping.placement import ranked
 from tests.consent.world import basic
 from tests.keeping.lists import QUICK, goals, wait, write_list
 from tests.releases.nodes import THIS_TREE, running_releases, wait_until_joined
