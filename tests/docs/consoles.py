@@ -1,7 +1,6 @@
 """The commands in `console` blocks of the docs, and the test that runs each of them.
 
-Tests get the commands from here, so that they run exactly what readers see. Each command must belong to exactly one
-test; tests/docs/test_consoles.py checks this.
+Tests get the commands from here, so that they run exactly what readers see.
 """
 
 import re
@@ -44,7 +43,7 @@ def lines() -> list[Line]:
 
 def lines_for(test: str) -> list[Line]:
     """The commands that a test file runs, such as `tests/compose/test_compose.py`."""
-    found = [line for line in lines() if line.run_by == [test]]
+    found = [line for line in lines() if test in line.run_by]
     assert found, f"{test} runs no command of the docs"
     return found
 

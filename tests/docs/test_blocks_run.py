@@ -29,9 +29,8 @@ def script(blocks: list[str]) -> str:
         parts += [f"echo '== block {number}'", block]
         for name, command in STATUS_AFTER.items():
             if command in block:
-                parts.append(
-                    f'for n in 1 2 3; do peerd status --json --node "http://127.0.0.$n:5000" > "$SEEN/{name}-$n"; done'
-                )
+                url = "http://127.0.0.$n:5000/api/v1/status"
+                parts.append(f'for n in 1 2 3; do curl -fsS --noproxy "*" "{url}" > "$SEEN/{name}-$n"; done')
     return "\n".join(parts)
 
 
@@ -114,8 +113,7 @@ def test_python_blocks(program: str, tmp_path: Path) -> None:
 
 def received(statuses: Path, name: str, source: str) -> list[int]:
     return [
-        json.loads((statuses / f"{name}-{number}").read_text())["status"]["bytes"]["received"][source]
-        for number in (1, 2, 3)
+        json.loads((statuses / f"{name}-{number}").read_text())["bytes"]["received"][source] for number in (1, 2, 3)
     ]
 
 

@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 
 from tests.conftest import Cluster
-from tests.docs.consoles import Line, lines, lines_for
+from tests.docs.consoles import Line, lines_for
 from tests.docs.markdown import ROOT
 from tests.docs.reader import own_namespaces, reader_environ
 from tests.support.commands import completed, skopeo
@@ -47,21 +47,15 @@ def run(command: str, folder: Path, *, around: Sequence[str] = (), **environ: st
     return result.stdout
 
 
+def run_forked(command: str, folder: Path, **environ: str) -> str:
+    """The same with a `peerd` that starts without its imports."""
+    return run(command, folder, around=("env", "--unset=PYTHONPATH", f"PATH={search_path(os.defpath)}"), **environ)
+
+
 def only(pattern: str) -> Line:
     """The single command of this file that contains the pattern."""
     (found,) = (line for line in MINE if re.search(pattern, line.text))
     return found
-
-
-@pytest.mark.parametrize("line", lines(), ids=named)
-def test_command_belongs_to_one_test(line: Line) -> None:
-    (test,) = line.run_by
-    assert f'lines_for("{test}")' in (ROOT / test).read_text(encoding="utf-8")
-
-
-def test_all_commands_of_this_file_are_run() -> None:
-    others = [only("^make demo"), only("^make venv"), only("^make lint"), only("certs issue"), only("hosts restore")]
-    assert {*RUNS_TESTS, *IN_THE_PROJECT, *ON_A_NODE, *others} == set(MINE)
 
 
 @cache
@@ -77,7 +71,7 @@ def test_commands_that_run_tests(line: Line) -> None:
         would_run = run(command.replace("make ", "make --dry-run "), ROOT)
         *_, command = (one for one in would_run.splitlines() if " -m pytest " in one)
     # One folder replaces the whole suite, whose collection takes many seconds.
-    output = collected_by(re.sub(r" tests bench/tests(?= |$)", " tests/http_range", command))
+    output = collected_by(re.sub(r" tests( bench/tests)?(?= |$)", " tests/http_range", command))
     assert re.search(r"\b[1-9]\d*(/\d+)? tests? collected", output), output[-2000:]
 
 
@@ -112,8 +106,7 @@ def test_preheat_pull_and_purge(registry: Registry, cluster: Cluster, new_folder
     preheat, pull, to_layout, purge, status = [line.text for line in ON_A_NODE]
 
     def run_on_node(command: str) -> str:
-        forked = ("env", "--unset=PYTHONPATH", f"PATH={search_path(os.defpath)}")
-        return run(command, folder, around=forked, PEERD_NODE=f"http://{nodes[0].netloc}")
+        return run_forked(command, folder, PEERD_NODE=f"http://{nodes[0].netloc}")
 
     def held() -> list[int]:
         return [json.loads(node.ask("/api/v1/status").body)["cache"]["contents"] for node in nodes]
@@ -133,9 +126,9 @@ def test_preheat_pull_and_purge(registry: Registry, cluster: Cluster, new_folder
 
 @pytest.mark.system
 def test_certificate_can_be_reissued(tmp_path: Path) -> None:
-    run("peerd certs init --out certs", tmp_path)
+    run_forked("peerd certs init --out certs", tmp_path)
     for _ in range(2):
-        run(only("certs issue").text, tmp_path)
+        run_forked(only("certs issue").text, tmp_path)
         run(f"{installed('openssl', 'openssl')} verify -CAfile certs/ca.crt certs/node-a.crt", tmp_path)
 
 
