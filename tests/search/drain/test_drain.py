@@ -203,8 +203,8 @@ def test_sigterm_under_load_aborts_no_response(nodes: list[Node], blob_store: Bl
 
 
 @contextmanager
-def stalled_responses(node: Node, store: BlobStore) -> Iterator[None]:
-    """Within this block, a client and a peer have each begun a response, and do not read it."""
+def stalled_responses(node: Node, store: BlobStore) -> Iterator[list[Wire]]:
+    """The connections of a peer and a client, which have each read only the head of a response."""
     write(store.files / "stalled", "stalled", STALLED_BYTES)
     target = f"/blobs/{store.url}/stalled"
     assert node.ask(target).correct
@@ -213,18 +213,20 @@ def stalled_responses(node: Node, store: BlobStore) -> Iterator[None]:
     with node.connect() as client, Wire(node.host, node.peer_port) as peer:
         assert client.begin(target).status == 200
         assert peer.begin(f"/contents/{quote(key, safe='')}", headers=peer_headers).status == 206
-        yield
+        yield [peer, client]
 
 
 @pytest.mark.system
 def test_listeners_drain_at_the_same_time(tmp_path: Path, blob_store: BlobStore, executor: ThreadPoolExecutor) -> None:
     """So they share one drain timeout, which begins when a listener refuses new connections."""
     with running_nodes(tmp_path, 1, "--drain-timeout", "300s", "--chunk-size", f"{STALLED_BYTES}") as [node]:
-        with stalled_responses(node, blob_store):
+        with stalled_responses(node, blob_store) as connections:
             exit_code = executor.submit(node.program.end)
             node.program.wait_until(lambda: not listens(node.host, node.http_port), "refusing clients")
             node.program.wait_until(lambda: not listens(node.host, node.peer_port), "refusing peers")
-            assert not exit_code.done()
+            for connection in connections:
+                _, end = connection.read(STALLED_BYTES)
+                assert end is End.WHOLE, "both responses were still in progress"
         assert exit_code.result() == 0
 
 
