@@ -10,6 +10,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from pathlib import Path
 
+import hypothesis
 import pytest
 
 from app.cache import folios
@@ -141,6 +142,9 @@ def pytest_configure(config: pytest.Config) -> None:
         config.addinivalue_line("markers", marker)
     config.pluginmanager.register(tiers.Progress(config))
     config.addinivalue_line("markers", "internet: downloads a model, an image or packages from outside this machine")
+    # By default, hypothesis fails a test whose example takes 200 ms, as any can on a busy machine.
+    hypothesis.settings.register_profile("busy", deadline=None, suppress_health_check=[hypothesis.HealthCheck.too_slow])
+    hypothesis.settings.load_profile("busy")
     # A script that starts tests in the background makes them and all their children ignore SIGINT.
     signal.signal(signal.SIGINT, signal.default_int_handler)
 

@@ -3,9 +3,12 @@
 import asyncio
 import itertools
 import threading
+import time
 from pathlib import Path
 
 import pytest
+from hypothesis import given
+from hypothesis import strategies as st
 
 from tests.support.nodes import AtLeast, running_alone
 from tests.support.origin import Origin, file
@@ -48,6 +51,18 @@ def test_only_a_thread_that_is_never_released_is_reported(monkeypatch: pytest.Mo
     event.set()
     hold_until(event, seconds=0)
     assert [one.exc_type for one in reported] == [TimeoutError]
+
+
+def test_hypothesis_accepts_a_slow_example() -> None:
+    ran: list[None] = []
+
+    @given(st.none())
+    def slow(example: None) -> None:
+        time.sleep(0.3)
+        ran.append(example)
+
+    slow()
+    assert ran == [None]
 
 
 @pytest.mark.system
