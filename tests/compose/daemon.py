@@ -1,9 +1,8 @@
 """A separate Docker daemon for tests, with its own processes, network and data.
 
-It runs twice. `building` uses this machine's network without a bridge: builds can reach package registries, and the
-machine's configuration does not change. `serving` uses a network namespace, so that published ports cannot conflict
-with others. Both use a process namespace, so that the daemon's processes end with it, and the daemon ends with the
-tests.
+It never runs in the machine's network, where it would change the firewall or delete another Docker's bridge.
+It runs twice: builds can reach package registries, and containers only each other. Both use a process namespace, so
+that the daemon's processes end with it, and the daemon ends with the tests.
 
 Images take minutes to build. They are stored in the user's cache folder and reused by later runs.
 """
@@ -21,14 +20,16 @@ from pathlib import Path
 import pytest
 
 from tests.containerd.network import Host, network
-from tests.support.commands import completed
+from tests.support.commands import completed, output_of
 from tests.support.needs import CACHE, installed, need_root
 from tests.support.program import Program, running
 from tests.support.traces import discarding_changes
 
 CALL_SECONDS_MAX = 120
 UNUSED_IMAGES_KEPT = "168h"
-FOR_BUILDS = ("--bridge=none", "--iptables=false", "--ip6tables=false", "--ip-forward=false")
+UPLINK = "198.19.0.0/24"
+UPLINK_NAME_SERVER = "198.19.0.3"
+"""slirp4netns forwards queries for this address to the machine's name server."""
 
 
 @dataclass(frozen=True)
@@ -36,7 +37,7 @@ class Daemon:
     """A running Docker daemon."""
 
     socket: Path
-    host: Host | None
+    host: Host
     program: Program
 
     def environment(self, **more: str) -> dict[str, str]:
@@ -72,7 +73,7 @@ class Daemon:
 
     def in_network(self, *command: str | Path) -> list[str | Path]:
         """The command, run in the network namespace that has the published ports."""
-        return self.host.command(*command) if self.host else list(command)
+        return self.host.command(*command)
 
     def left(self) -> dict[str, list[str]]:
         """Containers, volumes and networks, except those that every daemon has."""
@@ -105,9 +106,26 @@ def images_folder() -> Iterator[Path]:
 @contextmanager
 def building(images: Path) -> Iterator[Daemon]:
     """Run a daemon for builds within this block."""
-    with running_daemon(images, None, *FOR_BUILDS) as daemon:
-        daemon.tidy()
-        yield daemon
+    with network() as own_network:
+        host = own_network.host(1)
+        with _uplink(host), running_daemon(images, host, "--bridge=none", "--iptables=false") as daemon:
+            daemon.tidy()
+            yield daemon
+
+
+@contextmanager
+def _uplink(host: Host) -> Iterator[None]:
+    """Let the host reach what this machine's programs reach. An ordinary process relays its connections."""
+    program = installed("slirp4netns", "slirp4netns")
+    options = ("--configure", "--mtu=65520", f"--cidr={UPLINK}", "--disable-host-loopback", "--netns-type=path")
+
+    def is_ready() -> bool:
+        return "default" in output_of(host.command("ip", "route"))
+
+    with tempfile.TemporaryDirectory(prefix="peerd-tests-") as folder:
+        command = [program, *options, host.namespace_file, "uplink"]
+        with running("slirp4netns", command, Path(folder, "log"), ready=is_ready, package="slirp4netns"):
+            yield
 
 
 @contextmanager
@@ -118,7 +136,7 @@ def serving(images: Path) -> Iterator[Daemon]:
 
 
 @contextmanager
-def running_daemon(images: Path, host: Host | None, *options: str) -> Iterator[Daemon]:
+def running_daemon(images: Path, host: Host, *options: str) -> Iterator[Daemon]:
     need_root()
     dockerd = installed("dockerd", "docker.io")
     installed("docker", "docker.io")
@@ -132,8 +150,7 @@ def running_daemon(images: Path, host: Host | None, *options: str) -> Iterator[D
             "unshare", "--pid", "--mount-proc", "--fork", "--kill-child", "--",
             # It would use the machine's containerd if it saw that socket in /run.
             *discarding_changes("/etc", "/opt"),
-            # Without a bridge it would delete docker0, which belongs to the machine's Docker.
-            *(("setpriv", "--bounding-set=-net_admin") if "--bridge=none" in options else ()),
+            "sh", "-c", f'echo nameserver {UPLINK_NAME_SERVER} >/etc/resolv.conf && exec "$@"', "sh",
             dockerd,
             f"--host=unix://{socket}",
             f"--config-file={configuration}",
@@ -153,8 +170,9 @@ def running_daemon(images: Path, host: Host | None, *options: str) -> Iterator[D
             except subprocess.TimeoutExpired:  # It accepts connections before it can answer them.
                 return False
 
-        started = host.command(*command) if host else command
-        with running("dockerd", started, folder / "log", ready=is_ready, package="util-linux") as program:
+        with running(
+            "dockerd", host.command(*command), folder / "log", ready=is_ready, package="util-linux"
+        ) as program:
             try:
                 yield Daemon(socket, host, program)
             finally:

@@ -85,7 +85,6 @@ class Project:
             with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(url, timeout=10) as response:
                 return json.load(response)
 
-        assert self.daemon.host is not None
         return self.daemon.host.inside(answer)
 
     def status(self, node: str) -> dict[str, Any]:

@@ -40,12 +40,16 @@ class Host:
     etc_hosts: Path | None = None
     """What its programs see as /etc/hosts."""
 
+    @property
+    def namespace_file(self) -> Path:
+        return _NAMESPACES / self.namespace
+
     def command(self, *command: str | Path) -> list[str | Path]:
         """The command line that runs `command` on this host. The process keeps its pid."""
         if self.etc_hosts is not None:
             script = 'mount --bind "$0" /etc/hosts && exec "$@"'
             command = ("unshare", "--mount", "sh", "-c", script, self.etc_hosts, *command)
-        return ["nsenter", f"--net={_NAMESPACES / self.namespace}", "--", *command]
+        return ["nsenter", f"--net={self.namespace_file}", "--", *command]
 
     def inside(self, function: Callable[[], Result]) -> Result:
         """Call `function` on this host, and return its result. Sockets that it creates remain on this host."""

@@ -11,10 +11,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.compose.daemon import FOR_BUILDS, Daemon, running_daemon
+from tests.compose.daemon import Daemon, running_daemon
 from tests.containerd.fleet import HostedNode, RegistryHost, running_registry_host
 from tests.containerd.network import network
-from tests.support.commands import output_of
 from tests.support.forked import forked_peerd
 from tests.support.needs import UNPACKED
 from tests.support.nodes import NO_CONTAINERD, AtLeast, end_node
@@ -82,11 +81,3 @@ def test_buildkit_pulls_through_registry_mirrors(site: Site, tmp_path: Path) -> 
         )
         (file,) = (tmp_path / "out").iterdir()
         assert file.stat().st_size == LAYER_BYTES
-
-
-def test_daemon_for_builds_leaves_the_bridge_of_the_machines_docker(tmp_path: Path) -> None:
-    with network() as net:
-        machine = net.host(1)
-        output_of(machine.command("ip", "link", "add", "docker0", "type", "bridge"))
-        with running_daemon(tmp_path, machine, *FOR_BUILDS):
-            assert "docker0" in output_of(machine.command("ip", "link"))
