@@ -31,6 +31,13 @@ OPTIONS = (
     "--no-first-run",
     "--hide-scrollbars",
     "--remote-debugging-pipe",
+    # Extensions and the pages of the browser's own controls only cost CPU time.
+    "--disable-extensions",
+    "--disable-component-extensions-with-background-pages",
+    "--disable-features=InitialWebUI,PreloadTopChromeWebUI,WebUIOmniboxAimPopup,WebUIOmniboxPopup,WebUIReloadButton",
+    # Otherwise each navigation starts a process, and earlier pages stay alive.
+    "--process-per-site",
+    "--disable-back-forward-cache",
     # Only this machine is reachable, so a page that needs other servers fails.
     "--host-resolver-rules=MAP * ~NOTFOUND , EXCLUDE 127.0.0.1",
 )

@@ -257,7 +257,7 @@ def busy(browser: Browser, nodes: list[Node], images: GatedRegistry) -> Browser:
     browser.use_screen(WIDE)
     browser.open(f"http://{nodes[0].netloc}/")
     browser.wait_for("#tile-health", "3 alive")
-    for number, size in enumerate((24, 9, 17, 30)):
+    for number, size in enumerate((6, 2, 4, 8)):
         built = images.publish(
             f"busy/{number}", layer(f"busy/{number}", size * MIB), layer(f"busy/{number}/small", 2 * MIB)
         )
