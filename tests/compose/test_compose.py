@@ -3,18 +3,20 @@
 import json
 import shlex
 from collections.abc import Callable, Iterator
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
 import pytest
 
 from tests.compose.daemon import Daemon, building, images_folder, serving
-from tests.compose.project import NODES, PROMETHEUS_PUBLISHED, REGISTRY_PUBLISHED, ROOT, Project
+from tests.compose.project import NODES, PROMETHEUS_PUBLISHED, ROOT, Project
 from tests.docs.consoles import lines_for
 from tests.metrics.prometheus import alerts
 from tests.support.commands import skopeo_command
 from tests.support.needs import installed, need_root
 from tests.support.oci import Image, make_image
+from tests.support.registry import Registry, running_registry
 
 # The first run on a machine builds a base image and downloads all packages.
 pytestmark = [pytest.mark.system, pytest.mark.internet, pytest.mark.timeout(1500)]
@@ -24,18 +26,36 @@ LABELS = {"VERSION": "9.8.7", "REVISION": "0123abc", "CREATED": "2031-02-03T04:0
 
 
 @pytest.fixture(scope="module")
-def daemon() -> Iterator[Daemon]:
-    """A daemon with all images: the project's are built, the others pulled or built."""
+def docker_data() -> Iterator[Path]:
     need_root()
+    with images_folder() as folder:
+        yield folder
+
+
+@pytest.fixture(scope="module")
+def daemon(docker_data: Path) -> Iterator[Daemon]:
+    """A daemon with all images: the project's are built, the others pulled or built."""
     installed("mmdebstrap", "mmdebstrap")
-    with images_folder() as images:
-        with building(images) as builder:
-            builder.call(ROOT / "scripts/stand_in_images.sh", seconds_max=900)
-            Project(builder).build()
-            arguments = [f"--build-arg={name}={value}" for name, value in LABELS.items()]
-            builder.docker("build", "--network=host", "--tag=peerd:labelled", *arguments, str(ROOT), seconds_max=900)
-        with serving(images) as daemon:
-            yield daemon
+    with building(docker_data) as builder:
+        builder.call(ROOT / "scripts/stand_in_images.sh", seconds_max=900)
+        Project(builder).build()
+        arguments = [f"--build-arg={name}={value}" for name, value in LABELS.items()]
+        builder.docker("build", "--network=host", "--tag=peerd:labelled", *arguments, str(ROOT), seconds_max=900)
+    with serving(docker_data) as daemon:
+        yield daemon
+
+
+@pytest.fixture
+def own_registry(daemon: Daemon, docker_data: Path) -> Iterator[Registry]:
+    """A registry for the image of peerd, on the daemon's loopback.
+
+    Later runs reuse its data, so that Docker compresses only the layers that have changed.
+    """
+    folder = docker_data.with_name("registry")
+    folder.mkdir(exist_ok=True)
+    assert daemon.host is not None
+    with running_registry(folder, host=replace(daemon.host, address="127.0.0.1"), port=5501) as registry:
+        yield registry
 
 
 @pytest.fixture
@@ -49,25 +69,28 @@ def project(daemon: Daemon) -> Iterator[Project]:
 def images(new_folder: Callable[[], Path]) -> list[Image]:
     """Two images without common layers."""
     folder = new_folder()
-    return [make_image(folder / name, {"amd64": [24 * MIB, 5 * MIB, 300_000]}, tag="1") for name in ("first", "second")]
+    return [make_image(folder / name, {"amd64": [6 * MIB, 2 * MIB, 300_000]}, tag="1") for name in ("first", "second")]
 
 
 def share_from(pulled: dict[str, Any], source: str) -> float:
     return float(pulled["bytes_by_source"].get(source, 0) / pulled["size_bytes"])
 
 
-def test_images_are_shared_while_nodes_come_and_go(project: Project, images: list[Image]) -> None:
+def test_images_are_shared_while_nodes_come_and_go(
+    project: Project, images: list[Image], own_registry: Registry
+) -> None:
     """Runs the commands of the docs. One test, because a cluster of containers takes long to start.
 
-    A layout replaces Docker Hub, and the project's registry replaces registry.example.
+    A layout replaces Docker Hub, and `own_registry` replaces registry.example.
     """
     first, second = images
     project.replace("docker://docker.io/library/nginx", f"oci:{first.layout}:{first.tag}")
-    project.replace("registry.example", REGISTRY_PUBLISHED)
     project.replace("skopeo", shlex.join(skopeo_command()))
+    project.replace("registry.example", own_registry.netloc)
     lines = lines_for("tests/compose/test_compose.py")
     up, push, pull_first, pull_second, scale, down = (line.text for line in lines if line.page == "docs/first-steps.md")
     project.run_in_terminal(up)
+    project.up("--no-deps", "prometheus")  # Early, because it evaluates the alerts once a minute.
     project.wait_for_members(4, *NODES)
     check_keys(project)
 
@@ -99,7 +122,6 @@ def test_images_are_shared_while_nodes_come_and_go(project: Project, images: lis
     project.wait_for_members(6, "node2", "node3")
     pulled = project.pull("node", "registry:5000/demo/app:v1", index=3)
     assert share_from(pulled, "peer") >= 0.95, pulled
-    project.up("--no-deps", "prometheus")
     check_prometheus(project, ["node", "node", "node", *NODES])
     project.compose("rm", "--stop", "--force", "-v", "prometheus")
 
