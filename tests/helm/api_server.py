@@ -252,6 +252,8 @@ class ApiServer:
 
 
 class _Handler(Handler):
+    disable_nagle_algorithm = True  # Otherwise each body waits 40 ms for the acknowledgement of its head.
+
     @property
     def api(self) -> ApiServer:
         return self.server.owner
