@@ -53,7 +53,6 @@ def own_registry(daemon: Daemon, docker_data: Path) -> Iterator[Registry]:
     """
     folder = docker_data.with_name("registry")
     folder.mkdir(exist_ok=True)
-    assert daemon.host is not None
     with running_registry(folder, host=replace(daemon.host, address="127.0.0.1"), port=5501) as registry:
         yield registry
 
