@@ -16,7 +16,7 @@ BENCH ?=
 COMPARE_FROM ?= $(NEW_SEED)
 HISTORIES ?= --count 5000
 # `-k` matches markers and files: all searches, and the system tests that have a long form.
-SOAK ?= tests bench/tests -k "search or test_paused_clients.py or test_images.py or test_transformers.py"
+SOAK ?= tests bench/tests
 # Number of test processes. Many tests wait for real time-outs, so each of two cores needs three to stay busy.
 JOBS ?= 6
 NEW_SEED := $(strip $(shell od -An -N4 -tu4 /dev/urandom))
@@ -48,7 +48,7 @@ on-linux:
 check: lint  ## Run lint and the unit tests, which need no root, no network and no other programs
 	$(PYTEST) -m "not system and not search" $(TESTS)
 
-test:  ## Run everything that CI runs: lint, the check of generated code and all tests that this machine can run
+test:  ## Run lint, the check of generated code, and the three tiers of tests
 	@echo "This adds files to the clone and to $(CACHE), and installs nothing else. \`make clean clean-cache\` removes them."
 	@$(MAKE) --jobs --no-print-directory test-programs test-tiers
 
@@ -67,7 +67,7 @@ $(VENV)/.compiled-tests: $(VENV)/.installed-dev
 
 # The environment takes precedence; docs/build.md has an example.
 soak: export PEERD_TEST_SEED ?= $(NEW_SEED)
-soak: $(VENV)/.installed-transformers  ## Run the long form of each search with a new seed, which takes hours
+soak: $(VENV)/.installed-transformers  ## Run all tests in their long form with a new seed, which takes hours
 	scripts/test_programs.sh
 	scripts/debian_programs.sh python3-torch
 	PEERD_TEST_SOAK=1 $(BIN)/python -m pytest --verbose --hypothesis-seed=$(PEERD_TEST_SEED) $(SOAK)

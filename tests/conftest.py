@@ -140,7 +140,8 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 def pytest_configure(config: pytest.Config) -> None:
     for marker in tiers.MARKERS:
         config.addinivalue_line("markers", marker)
-    config.pluginmanager.register(tiers.Progress(config))
+    if not config.pluginmanager.has_plugin("tiers"):  # bench/tests has this hook too.
+        config.pluginmanager.register(tiers.Progress(config), "tiers")
     config.addinivalue_line("markers", "internet: downloads a model, an image or packages from outside this machine")
     # By default, hypothesis fails a test whose example takes 200 ms, as any can on a busy machine.
     hypothesis.settings.register_profile("busy", deadline=None, suppress_health_check=[hypothesis.HealthCheck.too_slow])
