@@ -307,8 +307,15 @@ def test_no_parallel_ranges_are_offered_while_upstream_sends_the_whole_file(node
     """containerd asks for `bytes=0-`, and after a 206 for later parts, which would have to wait for the stream."""
     data = made.content("streamed", (READ_AHEAD_CHUNKS + 8) * MIB)
     url = origin.at("/streamed", always(response(200, data, ETag='"1"')))
-    first, again = (node.ask(f"/blobs/{url}", headers={"Range": "bytes=0-"}) for _ in range(2))
+    first = node.ask(f"/blobs/{url}", headers={"Range": "bytes=0-"})
     assert (first.status, "accept-ranges" in first.headers, first.body == data) == (200, False, True)
+    # The client has the last byte before the stream has ended.
+    node.program.wait_until(
+        lambda: json.loads(node.ask("/api/v1/contents?limit=1000").body)["contents"],
+        "with the whole file",
+        holds=lambda contents: any(one["whole"] and one["size_bytes"] == len(data) for one in contents),
+    )
+    again = node.ask(f"/blobs/{url}", headers={"Range": "bytes=0-"})
     assert (again.status, again.body == data) == (206, True)
 
 
