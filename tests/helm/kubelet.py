@@ -20,6 +20,7 @@ from tests.helm.chart import Document, containers
 from tests.support.commands import completed
 from tests.support.forked import search_path
 from tests.support.needs import UNPACKED
+from tests.support.traces import discarding_changes
 
 _PATH = f"/usr/sbin:/usr/bin:/sbin:/bin:{UNPACKED}"
 _SECONDS = 60
@@ -47,11 +48,10 @@ class Process:
         assert self.security["allowPrivilegeEscalation"] is False
         without_capabilities = ["setpriv", "--inh-caps=-all", "--bounding-set=-all", "--no-new-privs", "--"]
         with_containerd_folder = [
-            "unshare",
-            "--mount",
+            *discarding_changes("/etc"),
             "sh",
             "-c",
-            f'mount --bind {self.containerd} /etc/containerd && exec "$@"',
+            f'mkdir -p /etc/containerd && mount --bind {self.containerd} /etc/containerd && exec "$@"',
             "sh",
         ]
         return [

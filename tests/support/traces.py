@@ -6,17 +6,18 @@ from pathlib import Path
 _SCRIPT = """\
 set -eu
 resolver=$(cat /etc/resolv.conf || true)
-hosts=$(cat /etc/hosts)
 mount -t tmpfs tmpfs /run
 mount -t tmpfs tmpfs /dev/shm
+: >/run/hosts
+mount --bind /etc/hosts /run/hosts
 for folder in $0; do
     mkdir -p "/run/scratch$folder/upper" "/run/scratch$folder/work"
     mount -t overlay -o "lowerdir=$folder,upperdir=/run/scratch$folder/upper,workdir=/run/scratch$folder/work" overlay "$folder"
     if [ "$folder" = /etc ]; then
         # These two are often links into /run, or mounts, which an overlay does not show.
-        rm -f /etc/resolv.conf /etc/hosts
+        rm -f /etc/resolv.conf
         echo "$resolver" >/etc/resolv.conf
-        echo "$hosts" >/etc/hosts
+        mount --bind /run/hosts /etc/hosts
     fi
 done
 exec "$@"
