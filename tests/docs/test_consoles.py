@@ -22,6 +22,7 @@ from tests.support.forked import search_path
 from tests.support.needs import installed
 from tests.support.oci import make_image
 from tests.support.registry import Registry
+from tests.support.seeds import sized
 
 MIB = 1 << 20
 SECONDS_MAX = 240
@@ -83,7 +84,8 @@ def test_make_targets(target: str) -> None:
 @pytest.mark.system
 def test_demo() -> None:
     """`.venv` exists already, so this needs no network."""
-    output = run(f"ip link set lo up; {only('^make demo$').text}", ROOT, around=own_namespaces())
+    options = sized("--nodes 2 --image-size 2MiB", soak="")
+    output = run(f"ip link set lo up; {only('^make demo$').text}", ROOT, around=own_namespaces(), DEMO=options)
     assert "All digests are correct" in output
 
 

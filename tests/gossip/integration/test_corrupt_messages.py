@@ -34,11 +34,10 @@ from peerd_gossip.replication.messages import (
 from peerd_gossip.replication.store import image_of
 from peerd_gossip.transport.grpc_transport import REFUSALS_MAX
 from tests.gossip.mutations import mutated
+from tests.support.seeds import SEED, sized
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.system
-
-MUTANTS = 10_000
+MUTANTS = sized(1_000, soak=10_000)
 KEYS = [key_hash(str(i)) for i in range(50)]
 
 
@@ -89,6 +88,7 @@ async def connected(membership: StaticMembership) -> AsyncIterator[tuple[Gossip,
         yield node, channel
 
 
+@pytest.mark.search
 @pytest.mark.parametrize("kind", ["hello", "rumours", "digest", "versions", "want", "answer"])
 async def test_corrupt_frames_are_refused_or_harmless(kind: str) -> None:
     timing = StaticTiming(greet_s=0.1)
@@ -100,7 +100,7 @@ async def test_corrupt_frames_are_refused_or_harmless(kind: str) -> None:
         ) as mallory,
     ):
         await until(lambda: receiver.statistics().exchanged_with == {"mallory"})
-        rng = random.Random(kind)
+        rng = random.Random(f"{kind} {SEED}")
         frame = encode_frame(frames(mallory.me, receiver.me)[kind])
         mutants = [mutated(frame, rng) for _ in range(MUTANTS)]
         refused = Counter(reason for mutant in mutants if (reason := refusal_of(mutant)) is not None)
@@ -122,9 +122,10 @@ class PassiveMembership(StaticMembership):
         pass
 
 
+@pytest.mark.search
 async def test_corrupt_greetings_are_refused_and_later_ones_answered() -> None:
     async with connected(PassiveMembership([])) as (receiver, channel):
-        rng = random.Random(1)
+        rng = random.Random(SEED)
         greeting = encode_greeting(Greeting(Member("caller", 1, "127.0.0.9:1", "127.0.0.9:2")))
         greet = channel.unary_unary(GREET)
         answers: Counter[str] = Counter()
