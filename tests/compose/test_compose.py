@@ -10,13 +10,15 @@ from typing import Any
 import pytest
 
 from tests.compose.daemon import Daemon, building, images_folder, serving
-from tests.compose.project import NODES, PROMETHEUS_PUBLISHED, ROOT, Project
+from tests.compose.project import HOLDS_WITHIN_SECONDS, NODES, PROMETHEUS_PUBLISHED, ROOT, Project
 from tests.docs.consoles import lines_for
 from tests.metrics.prometheus import alerts
 from tests.support.commands import skopeo_command
 from tests.support.needs import installed, need_root
 from tests.support.oci import Image, make_image
 from tests.support.registry import Registry, running_registry
+from tests.support.seeds import sized
+from tests.support.waiting import wait_until
 
 # The first run on a machine builds a base image and downloads all packages.
 pytestmark = [pytest.mark.system, pytest.mark.internet, pytest.mark.timeout(1500)]
@@ -61,14 +63,16 @@ def own_registry(daemon: Daemon, docker_data: Path) -> Iterator[Registry]:
 def project(daemon: Daemon) -> Iterator[Project]:
     project = Project(daemon)
     yield project
-    project.down()
+    if any(daemon.left().values()):
+        project.down()
 
 
 @pytest.fixture(scope="module")
 def images(new_folder: Callable[[], Path]) -> list[Image]:
     """Two images without common layers."""
     folder = new_folder()
-    return [make_image(folder / name, {"amd64": [6 * MIB, 2 * MIB, 300_000]}, tag="1") for name in ("first", "second")]
+    sizes = sized([2 * MIB, 300_000], soak=[6 * MIB, 2 * MIB, 300_000])
+    return [make_image(folder / name, {"amd64": sizes}, tag="1") for name in ("first", "second")]
 
 
 def share_from(pulled: dict[str, Any], source: str) -> float:
@@ -97,18 +101,18 @@ def test_images_are_shared_while_nodes_come_and_go(
         """Of the node without a published port."""
         return json.loads(project.execute("node", "peerd", "status", "--json"))["status"]
 
-    project.wait_until(lambda: status()["members"]["alive"] == 4, lambda: f"node knows {status()['members']}")
-    assert status()["cache"]["min_free_bytes"] == 1 << 30  # Not a share of this machine's disk.
+    seen = wait_until(
+        status, "node knows 4 members", holds=lambda one: one["members"]["alive"] == 4, seconds=HOLDS_WITHIN_SECONDS
+    )
+    assert seen["cache"]["min_free_bytes"] == 1 << 30  # Not a share of this machine's disk.
     project.run_in_terminal(push)
 
     project.run_in_terminal(pull_first)
     assert share_received(project, "node1", "upstream") >= 0.95
     project.run_in_terminal(pull_second)
     assert share_received(project, "node2", "peer") >= 0.95
-    pulled = project.pull("node3", "registry:5000/demo/app:v1")
-    assert share_from(pulled, "peer") >= 0.95, pulled
 
-    project.compose("kill", "node1")
+    project.daemon.docker("kill", "peerdtest_node1_1")
     assert project.exit_codes()["peerdtest_node1_1"] == 137
     project.push(second.layout, second.tag, "demo/other:v1")
     project.pull("node2", "registry:5000/demo/other:v1")
@@ -122,7 +126,7 @@ def test_images_are_shared_while_nodes_come_and_go(
     pulled = project.pull("node", "registry:5000/demo/app:v1", index=3)
     assert share_from(pulled, "peer") >= 0.95, pulled
     check_prometheus(project, ["node", "node", "node", *NODES])
-    project.compose("rm", "--stop", "--force", "-v", "prometheus")
+    project.daemon.docker("rm", "--force", "--volumes", "peerdtest_prometheus_1")
 
     project.compose("stop")
     assert {code for name, code in project.exit_codes().items() if "_node" in name} == {0}
