@@ -25,6 +25,8 @@ BASE = random_layer("base", 10_000)
 FIRST = image_of([BASE], label="1")
 
 MIB = 1 << 20
+CTR_PAUSE = 0.25
+"""Seconds between two looks that each start a process."""
 
 # The same registry behind a proxy.
 HELD_NAME = "held.test"
@@ -65,9 +67,9 @@ def fleet(new_folder: Callable[[], Path]) -> Iterator[Fleet]:
 
 @pytest.fixture(scope="module")
 def proxy(fleet: Fleet) -> Iterator[HoldingProxy]:
-    """The machines have the first version of its repository too."""
+    """The first four machines, one of each kind, have the first version of its repository too."""
     with holding_proxy(fleet.registry, HELD_PORT) as proxy:
-        for machine in fleet.machines:
+        for machine in fleet.machines[:4]:
             pull(machine, publish_held(fleet, FIRST, "1"))
         fleet.wait_until_advertised()
         yield proxy
@@ -90,7 +92,7 @@ def has_snapshot(machine: Machine, name: Digest) -> bool:
 
 def wait_for_snapshot(machines: list[Machine], name: Digest) -> None:
     for machine in machines:
-        machine.node.program.wait_until(partial(has_snapshot, machine, name), "with the lower layer")
+        machine.node.program.wait_until(partial(has_snapshot, machine, name), "with the lower layer", pause=CTR_PAUSE)
 
 
 def is_storing(machine: Machine, layer: Digest) -> bool:
@@ -170,7 +172,7 @@ def test_nodes_unpack_the_lower_layer_while_the_first_pull_waits_for_the_last(
     fleet: Fleet, proxy: HoldingProxy
 ) -> None:
     first = fleet.machines[1]
-    others = [machine for machine in fleet.machines if machine is not first]
+    others = [machine for machine in fleet.machines[:4] if machine is not first]
     image, snapshot = update_of("followed", STEP_BYTES_MIN + 2 * MIB)
     name = publish_held(fleet, image, "followed")
     last = image.layers[-1]
@@ -178,7 +180,9 @@ def test_nodes_unpack_the_lower_layer_while_the_first_pull_waits_for_the_last(
         with proxy.holding(last, STEP_BYTES_MIN + MIB):
             wait_for_snapshot(others, snapshot)
             for machine in others:
-                machine.node.program.wait_until(partial(is_storing, machine, last), "storing the last layer")
+                machine.node.program.wait_until(
+                    partial(is_storing, machine, last), "storing the last layer", pause=CTR_PAUSE
+                )
                 assert image.target.hex not in machine.containerd.ctr("images", "ls").stdout
                 assert machine.node.ask(f"/v2/held/blobs/{image.layers[1]}?ns={HELD_NAME}").status == 404
             assert not call.done()
@@ -206,7 +210,7 @@ def test_preparing_ends_with_a_failed_pull(fleet: Fleet, proxy: HoldingProxy) ->
 
 
 def test_preparing_ends_with_a_cancelled_pull_and_begins_again_with_the_next(fleet: Fleet, proxy: HoldingProxy) -> None:
-    *_, follower, first, second = fleet.machines
+    second, _, follower, first, _ = fleet.machines
     image, snapshot = update_of("cancelled", 2 * MIB)
     name = publish_held(fleet, image, "cancelled")
     with proxy.holding(image.layers[-1], MIB) as hold:
