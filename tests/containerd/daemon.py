@@ -1,7 +1,6 @@
 """A real containerd with its own folders and socket."""
 
 import contextlib
-import hashlib
 import shutil
 import signal
 import subprocess
@@ -14,6 +13,7 @@ from tests.containerd.network import Host
 from tests.containerd.releases import Programs, containerd_1
 from tests.support.commands import completed
 from tests.support.needs import need_root
+from tests.support.oci import hash_of
 from tests.support.waiting import wait_until
 
 CALL_SECONDS_MAX = 120.0
@@ -165,7 +165,7 @@ class Containerd:
     def rotten_blobs(self) -> list[str]:
         """Names of files whose bytes do not match the digest in the name."""
         files = (self.content_dir / "blobs/sha256").iterdir()
-        return [file.name for file in files if hashlib.sha256(file.read_bytes()).hexdigest() != file.name]
+        return [file.name for file in files if hash_of(file) != f"sha256:{file.name}"]
 
     def log(self) -> str:
         """The whole log so far."""

@@ -17,10 +17,14 @@ from tests.containerd.kubelet import pull_image
 from tests.containerd.releases import containerd_2
 from tests.support.oci import OciImage, build_image
 from tests.support.registry import PASSWORD, USER
+from tests.support.seeds import sized
 
 pytestmark = pytest.mark.system
 
 MIB = 1 << 20
+LAYER_BYTES = sized(3 * MIB // 2, soak=4 * MIB)
+"""More than a chunk, and more than a range of `PARALLEL`."""
+
 IMAGES, OLD = "io.containerd.cri.v1.images", "io.containerd.grpc.v1.cri"
 FOLDERS = f"""[plugins."{IMAGES}".registry]
 config_path = "FIRST:SECOND"
@@ -93,7 +97,7 @@ def uploaded_bytes(fleet: Fleet) -> float:
 
 
 def test_second_and_third_pull_come_from_peers(fleet: Fleet) -> None:
-    image = build_image(seed="private", layers=3, layer_size=4 * MIB)
+    image = build_image(seed="private", layers=sized(2, soak=3), layer_size=LAYER_BYTES)
     name = fleet.registry.publish(image, "team/private")
     size = sum(map(len, image.blobs.values()))
     first, *others = fleet.machines
@@ -123,7 +127,7 @@ def test_pull_without_credential_gets_no_bytes(fleet: Fleet) -> None:
 @pytest.fixture(scope="module")
 def existing_image(fleet: Fleet) -> tuple[OciImage, str]:
     """An image that the first machine pulled while its node was stopped, and the image's name."""
-    image = build_image(seed="existing_image", layers=2, layer_size=4 * MIB)
+    image = build_image(seed="existing_image", layers=sized(1, soak=2), layer_size=LAYER_BYTES)
     name = fleet.registry.publish(image, "team/held")
     first = fleet.machines[0]
     with first.node.program.stopped():

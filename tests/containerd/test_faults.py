@@ -16,12 +16,13 @@ from tests.containerd.folders import flip
 from tests.support.disks import memory_disk
 from tests.support.nodes import AtLeast
 from tests.support.oci import OciImage, build_image
+from tests.support.seeds import sized
 from tests.support.tables import Figures
 
 pytestmark = pytest.mark.system
 
 MIB = 1 << 20
-CHUNK_BYTES = 256 << 10
+CHUNK_BYTES = sized(128 << 10, soak=256 << 10)
 LAYER_BYTES = 20 * CHUNK_BYTES
 BEGUN_BYTES = CHUNK_BYTES
 """Less than a run. A node fetches a layer's runs in parallel, so the client may get all but the first in one burst."""
@@ -29,7 +30,7 @@ BEGUN_BYTES = CHUNK_BYTES
 LINK_MBIT_PER_S = 150
 """Maximum rate at which a host sends."""
 
-SLOW_MBIT_PER_S = 20
+SLOW_MBIT_PER_S = sized(10, soak=20)
 """Slow enough to cause a fault within a layer, even if this machine is busy."""
 
 SMALL_CHUNKS = ("--chunk-size", str(CHUNK_BYTES))
@@ -69,7 +70,7 @@ def b(fleet: Fleet) -> Iterator[Machine]:
 def a(fleet: Fleet, b: Machine, image: OciImage) -> Machine:
     """Machine A, with the image in containerd. B already knows that A has it."""
     a = fleet.machines[0]
-    a.pull(NAME)
+    a.fetch(NAME)
     assert a.has(image)
     fleet.wait_until_advertised()
     return a
@@ -82,7 +83,7 @@ def note(request: pytest.FixtureRequest, image: OciImage, figures: Figures) -> N
 
     def note(machine: Machine, seconds: float) -> None:
         assert machine.has(image)
-        figures("A pull of 10 MiB", {"fault": fault, "seconds": f"{seconds:.1f}"})
+        figures(f"A pull of {2 * LAYER_BYTES // MIB} MiB", {"fault": fault, "seconds": f"{seconds:.1f}"})
 
     return note
 
@@ -159,7 +160,7 @@ def test_layer_in_containerd_of_peer_is_corrupt(
     fleet: Fleet, a: Machine, b: Machine, image: OciImage, note: Note, when: str
 ) -> None:
     if when == "after it was sent":
-        b.pull(NAME)
+        b.fetch(NAME)
         b.forget()
         fleet.wait_until_advertised()
     flip(a.containerd.blob_file(image.layers[0]))
@@ -184,16 +185,16 @@ def test_registry_requires_password(new_folder: NewFolder, image: OciImage, note
         note(a, seconds)
 
 
-@pytest.mark.parametrize("free_mib", [3, 0])
-def test_cache_disk_is_full(new_folder: NewFolder, image: OciImage, note: Note, free_mib: int) -> None:
+@pytest.mark.parametrize("free_chunks", [12, 0])
+def test_cache_disk_is_full(new_folder: NewFolder, image: OciImage, note: Note, free_chunks: int) -> None:
     with (
-        memory_disk(new_folder(), 6 * MIB) as small_disk,
+        memory_disk(new_folder(), 24 * CHUNK_BYTES) as small_disk,
         running_fleet(new_folder(), 1, *SMALL_CHUNKS, "--cache-dir", str(small_disk / "cache")) as fleet,
     ):
         publish(fleet, image)
         (a,) = fleet.machines
         free_space = os.statvfs(small_disk)
-        (small_disk / "filler").write_bytes(bytes(free_space.f_bavail * free_space.f_bsize - free_mib * MIB))
+        (small_disk / "filler").write_bytes(bytes(free_space.f_bavail * free_space.f_bsize - free_chunks * CHUNK_BYTES))
         seconds = a.pull(NAME)
         assert a.served()["upstream"] >= 2 * LAYER_BYTES, "all layers came through peerd"
         note(a, seconds)

@@ -7,6 +7,7 @@ fault.
 
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import AbstractContextManager
+from itertools import product
 from pathlib import Path
 
 import pytest
@@ -18,6 +19,7 @@ from tests.containerd.releases import with_each_release
 from tests.support.nodes import Node, running_alone
 from tests.support.oci import OciImage, build_image
 from tests.support.origin import Origin, always, file
+from tests.support.seeds import sized
 from tests.upstream.conversation import Asked, Script, Wire, part, response
 
 pytestmark = pytest.mark.system
@@ -80,6 +82,21 @@ FAULTS: Mapping[str, Fault] = {
         for after in ("nothing", "head", "middle")
     },
 }
+PLACES = ("tag", "manifest", "blob")
+CASES = sized(
+    [
+        *product(PLACES, ("404", "408", "500", "401 with Basic")),
+        *product(["tag"], ("400", "503 with Retry-After")),
+        *product(["manifest"], ("403", "502", "401 with an unreachable token server")),
+        *product(["blob"], ("403", "416", "a redirect to itself")),
+        *product(["tag"], ("close after nothing", "reset after head", "silence after middle")),
+        *product(["manifest"], ("close after head", "reset after middle", "silence after nothing")),
+        *product(["blob"], ("close after middle", "reset after nothing", "silence after head", "silence after middle")),
+    ],
+    soak=list(product(PLACES, FAULTS)),
+)
+"""The short form has each fault, and for each kind of request each ending and each point of truncation."""
+
 LIES: Mapping[str, Fault] = {
     "too short": lambda data: file(data[: len(data) // 2]),
     "too long": lambda data: file(data + b"more"),
@@ -122,15 +139,14 @@ def pull(containerd: Containerd, folder: Path, node: Node, repository: str, imag
         return registry.asked
 
 
-@pytest.mark.parametrize("fault", FAULTS)
-@pytest.mark.parametrize("where", ["tag", "manifest", "blob"])
+@pytest.mark.parametrize(("where", "fault"), CASES)
 def test_faults_of_upstream(
     running_containerd: Containerd, node: Node, origin: Origin, tmp_path: Path, where: str, fault: str
 ) -> None:
     pull(running_containerd, tmp_path, node, *publish(origin, f"{where} {fault}", {where: FAULTS[fault]}))
 
 
-@pytest.mark.parametrize("where", ["tag", "manifest", "blob"])
+@pytest.mark.parametrize("where", PLACES)
 def test_rate_limit_of_upstream(
     running_containerd: Containerd, new_folder: Callable[[], Path], origin: Origin, tmp_path: Path, where: str
 ) -> None:

@@ -15,6 +15,7 @@ from app.containerd.mirrors.hosts_dir import HostsDir, HostsDirRefused, MirrorFi
 from app.containerd.mirrors.lookup import RegistryName
 from tests.containerd.folders import snapshot, write_files
 from tests.containerd.hosts_texts import hosts_texts
+from tests.support.seeds import sized
 
 URL = "http://127.0.0.1:5000"
 GHCR = RegistryName("ghcr.io")
@@ -44,7 +45,7 @@ def folder(tmp_path: Path) -> HostsDir:
     return HostsDir(tmp_path)
 
 
-@settings(deadline=None)
+@settings(deadline=None, max_examples=sized(40, soak=100))
 @given(existing_folders(), st.lists(st.sampled_from(REGISTRIES), unique=True, min_size=1))
 def test_install_twice_and_restore(new_folder: Callable[[], Path], files: dict[str, str], names: list[str]) -> None:
     root = new_folder()

@@ -14,12 +14,15 @@ from tests.containerd.kubelet import pull_image
 from tests.support.needs import installed
 from tests.support.nodes import AtLeast
 from tests.support.oci import OciImage, build_image, image_of, layer, random_layer
+from tests.support.seeds import sized
 from tests.support.tables import Figures
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.system
 
 MIB = 1 << 20
+LAYER_BYTES = sized(MIB // 2, soak=2 * MIB)
+EXISTING_LAYER_BYTES = sized(2 * MIB, soak=5 * MIB)
 LARGE_LAYER_BYTES = 150 * MIB
 WITHDRAWN_WITHIN_SECONDS = 5
 """The goal in the printed table. The test waits longer, because this machine may be busy."""
@@ -33,9 +36,9 @@ def busybox() -> bytes:
 
 @pytest.fixture(scope="module")
 def make_image(busybox: bytes) -> Callable[[str], OciImage]:
-    """Creates images with a shell and 6 MiB of random data."""
+    """Creates images with a shell and three layers of random data."""
     return lambda label: image_of(
-        [layer({"bin/busybox": busybox}), *(random_layer(f"{label}/{n}", 2 * MIB) for n in range(3))], label=label
+        [layer({"bin/busybox": busybox}), *(random_layer(f"{label}/{n}", LAYER_BYTES) for n in range(3))], label=label
     )
 
 
@@ -63,7 +66,7 @@ def test_kubelet_pulls_from_peers(fleet: Fleet, make_image: Callable[[str], OciI
     before = sum(a.served().values())
     assert pull_image(a.containerd.socket, name) == str(image.config)
     assert a.has(image)
-    assert sum(a.served().values()) - before > 6 * MIB, "containerd uses the mirror in its config_path"
+    assert sum(a.served().values()) - before > 3 * LAYER_BYTES, "containerd uses the mirror in its config_path"
     fleet.wait_until_advertised()
     request_count = len(fleet.registry.log())
     for machine in (b, c):
@@ -86,7 +89,7 @@ def fetch_before_peerd_starts(machine: Machine, name: str) -> None:
 @pytest.mark.parametrize(("registry_state", "holder"), [("stopped", 0), ("unplugged", 1)], ids=["files", "API"])
 def test_existing_image_is_shared_without_registry(fleet: Fleet, registry_state: str, holder: int) -> None:
     a, b = fleet.machines[holder], fleet.machines[2]
-    image = build_image(seed=f"before {registry_state}", layers=2, layer_size=5 * MIB)
+    image = build_image(seed=f"before {registry_state}", layers=2, layer_size=EXISTING_LAYER_BYTES)
     name = fleet.registry.publish(image, f"team/before-{registry_state}")
     fetch_before_peerd_starts(a, name)
     record = Layout(a.cache_dir).consent(hashlib.sha256(str(image.target).encode()).hexdigest())
@@ -94,7 +97,7 @@ def test_existing_image_is_shared_without_registry(fleet: Fleet, registry_state:
     fleet.wait_until_advertised()
     b.host.limit_connection_attempts(3)  # That still takes longer than --mirror-timeout.
     away = fleet.registry.program.stopped() if registry_state == "stopped" else fleet.registry.host.unplugged()
-    with a.node.counting("peerd_uploaded_bytes_total", AtLeast(10 * MIB)), away:
+    with a.node.counting("peerd_uploaded_bytes_total", AtLeast(2 * EXISTING_LAYER_BYTES)), away:
         b.pull(name)
     assert b.has(image)
     assert a.node.metric("peerd_corrupt_chunks_total") == 0
@@ -117,11 +120,14 @@ def forgetting(fleet: Fleet) -> Iterator[None]:
 
 
 @pytest.mark.usefixtures("forgetting")
-@pytest.mark.parametrize("holder", [0, 1], ids=["files", "API"])
+@pytest.mark.parametrize("holder", sized([1], soak=[0, 1]), ids=lambda holder: ("files", "API")[holder])
 def test_first_pull_from_containerd_of_peer_takes_nothing_from_registry(
     fleet: Fleet, large_image: tuple[OciImage, str], holder: int
 ) -> None:
-    """The peer hashes the whole layer before it sends the first chunk, which takes longer than a usual response."""
+    """The peer hashes the whole layer before it sends the first chunk, which takes longer than a usual response.
+
+    It takes longest through containerd's API.
+    """
     a, b = fleet.machines[holder], fleet.machines[2]
     image, name = large_image
     fetch_before_peerd_starts(a, name)

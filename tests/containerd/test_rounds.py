@@ -24,7 +24,8 @@ WARM_ROUNDS = sized(1, soak=2)
 ROUNDS = sized(2, soak=20)
 PULLS_AT_ONCE = 5
 IMAGES = 10
-LAYER_BYTES = sized(600 << 10, soak=2 << 20)
+CHUNK_BYTES = sized(128 << 10, soak=512 << 10)
+LAYER_BYTES = sized(150 << 10, soak=2 << 20)
 SLACK = {"open socket": 16, "threads": 35, "tasks": 4 * (MACHINES - 1)}
 """Connection pools, and the threads that use them, may grow up to their limits. Each other node may have a second
 gossip stream, with four tasks. There are more pulls than that."""
@@ -33,7 +34,7 @@ gossip stream, with four tasks. There are more pulls than that."""
 @pytest.fixture(scope="module")
 def fleet(new_folder: Callable[[], Path]) -> Iterator[Fleet]:
     """Machines with chunks that are smaller than a layer."""
-    with running_fleet(new_folder(), MACHINES, "--chunk-size", "512KiB") as fleet:
+    with running_fleet(new_folder(), MACHINES, "--chunk-size", str(CHUNK_BYTES)) as fleet:
         yield fleet
 
 

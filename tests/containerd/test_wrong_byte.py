@@ -14,10 +14,14 @@ from tests.containerd.folders import flip
 from tests.containerd.kubelet import pull_image
 from tests.containerd.releases import containerd_1, containerd_2
 from tests.support.oci import build_image
+from tests.support.seeds import sized
 
 pytestmark = pytest.mark.system
 
 PARALLEL = "max_concurrent_downloads = 4\nconcurrent_layer_fetch_buffer = 1048576"
+LAYER_BYTES = sized(5 << 19, soak=4 << 20)
+"""More than two runs, and more than two ranges of `PARALLEL`."""
+
 RELEASES = {"1.6": (containerd_1, ""), "2": (containerd_2, ""), "2, parallel ranges": (containerd_2, PARALLEL)}
 
 
@@ -40,7 +44,7 @@ def attempt(machine: Machine, name: str) -> bool:
 
 @pytest.mark.parametrize("where", ["upstream", "peer", "cache"])
 def test_second_attempt_succeeds(fleet: Fleet, where: str) -> None:
-    (a, b), image = fleet.machines, build_image(seed=where, layers=1, layer_size=4 << 20)
+    (a, b), image = fleet.machines, build_image(seed=where, layers=1, layer_size=LAYER_BYTES)
     name, layer = fleet.registry.publish(image, where), image.layers[0]
     target = f"/v2/{where}/blobs/{layer}?ns={REGISTRY_NAME}"
     if where == "cache":

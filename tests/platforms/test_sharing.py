@@ -21,11 +21,12 @@ from tests.support.machine import Machine, machine
 from tests.support.nodes import AtLeast, Node, running_nodes, wait_until_agreed
 from tests.support.oci import OciImage, build_image
 from tests.support.registry import PASSWORD, USER, Registry, running_registry
+from tests.support.seeds import sized
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.system
 
-MIB = 1 << 20
+LAYER_BYTES = sized(200_000, soak=2 << 20)
 DOCUMENTED = {"aks", "containerd-2", "eks-containerd-2", "gke", "k3s", "kind", "rke2", "talos"}
 """The platforms in docs/platforms.md."""
 
@@ -134,7 +135,7 @@ def pulled(
     """An image of each registry, and its name. containerd has pulled it through the first node."""
     images = {}
     for access, store in stores.items():
-        image = build_image(seed=f"{kubelet.name}/{access}", layers=1, layer_size=2 * MIB)
+        image = build_image(seed=f"{kubelet.name}/{access}", layers=1, layer_size=LAYER_BYTES)
         images[access] = image, store.publish(image, f"on/{kubelet.name}")
         kubelet.run(kubelet.mirrors(store.registry, nodes[0]).start)
         kubelet.pull(images[access][1], *store.credential)
