@@ -60,7 +60,7 @@ class _Process:
 
 
 def _analyse_routes_once() -> None:
-    """Remember FastAPI's analysis of each route function's parameters.
+    """Remember FastAPI's analysis of each route function's parameters and responses.
 
     FastAPI does it when a route is defined, and again for each application. That would be half of a node's start.
     """
@@ -73,6 +73,20 @@ def _analyse_routes_once() -> None:
         return dependant
 
     routing.get_dependant = get_dependant
+    routing.create_model_field = functools.cache(routing.create_model_field)
+
+
+def _prepare_routes() -> None:
+    """Fill these memories, and that of `re`, with what each node would compute until its first response."""
+    app = importlib.import_module("fastapi").FastAPI()
+    for router in importlib.import_module("app.api.routers").routers:
+        app.include_router(router)
+    for route in app.routes:
+        route.matches({"type": "http", "method": "GET", "path": "/no/such/path", "headers": []})
+    calls = importlib.import_module("app.calls.table")
+    for call in vars(calls).values():
+        if type(call) is calls.Call:
+            importlib.import_module("starlette.routing").compile_path(call.path)
 
 
 def _load() -> None:
@@ -82,8 +96,9 @@ def _load() -> None:
     commands = importlib.import_module("app.cli.commands")
     for module in pkgutil.iter_modules(commands.__path__, "app.cli.commands."):
         importlib.import_module(module.name)
-    for name in ("app.main", "app.kubernetes.api", "anyio._backends._asyncio", "peerd"):
+    for name in ("app.main", "app.kubernetes.api", "anyio._backends._asyncio", "uvicorn.lifespan.off", "peerd"):
         importlib.import_module(name)
+    _prepare_routes()
     gc.freeze()
 
 
