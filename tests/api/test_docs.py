@@ -13,20 +13,14 @@ from urllib.parse import urljoin, urlsplit
 import pytest
 from httpx import AsyncClient
 
+from tests.page.browser import OPTIONS
 from tests.support.needs import installed
 from tests.support.traces import with_home
 
 CHROMIUM_OPTIONS = (
-    "--headless",
-    "--no-sandbox",
-    "--disable-gpu",
+    *OPTIONS,
     "--disable-quic",
-    "--disable-dev-shm-usage",
-    "--no-first-run",
-    "--disable-background-networking",
-    "--disable-component-update",
-    "--disable-sync",
-    "--host-resolver-rules=MAP * ~NOTFOUND , EXCLUDE 127.0.0.1",
+    "--force-prefers-reduced-motion",
     "--enable-logging=stderr",
     "--virtual-time-budget=30000",
     "--dump-dom",

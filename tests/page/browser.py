@@ -30,11 +30,13 @@ OPTIONS = (
     "--disable-sync",
     "--no-first-run",
     "--hide-scrollbars",
-    "--remote-debugging-pipe",
     # Extensions and the pages of the browser's own controls only cost CPU time.
     "--disable-extensions",
     "--disable-component-extensions-with-background-pages",
     "--disable-features=InitialWebUI,PreloadTopChromeWebUI,WebUIOmniboxAimPopup,WebUIOmniboxPopup,WebUIReloadButton",
+    # So do the emulation of a GPU, and optimising scripts that run only briefly.
+    "--disable-software-rasterizer",
+    "--js-flags=--no-turbofan --no-maglev",
     # Otherwise each navigation starts a process, and earlier pages stay alive.
     "--process-per-site",
     "--disable-back-forward-cache",
@@ -75,8 +77,8 @@ class Browser:
         """Open a page. Does not wait until it is displayed."""
         self._call("Page.navigate", url=url)
 
-    def use_screen(self, screen: Screen) -> None:
-        """Use this screen's size and colour scheme from now on."""
+    def use_screen(self, screen: Screen, *, animates: bool = False) -> None:
+        """Use this screen's size and colour scheme from now on. Without a GPU, animations cost much CPU time."""
         self._call(
             "Emulation.setDeviceMetricsOverride",
             width=screen.width,
@@ -85,7 +87,8 @@ class Browser:
             mobile=False,
         )
         scheme = {"name": "prefers-color-scheme", "value": "dark" if screen.dark else "light"}
-        self._call("Emulation.setEmulatedMedia", features=[scheme])
+        motion = {"name": "prefers-reduced-motion", "value": "no-preference" if animates else "reduce"}
+        self._call("Emulation.setEmulatedMedia", features=[scheme, motion])
 
     def run(self, expression: str) -> Any:
         """The value of a JavaScript expression; promises are awaited."""
@@ -168,7 +171,12 @@ class Browser:
 @contextmanager
 def running_browser(folder: Path) -> Iterator[Browser]:
     """Run a browser with a new profile within this block."""
-    command = [installed("chromium", "chromium"), *OPTIONS, f"--user-data-dir={folder / 'profile'}"]
+    command = [
+        installed("chromium", "chromium"),
+        *OPTIONS,
+        "--remote-debugging-pipe",
+        f"--user-data-dir={folder / 'profile'}",
+    ]
     browser_input, commands = os.pipe()
     answers, browser_output = os.pipe()
     with (folder / "chromium.log").open("wb") as log:

@@ -28,6 +28,7 @@ SCREENS = [
 
 
 def test_transfer_from_start_to_end(page: Browser, nodes: list[Node], images: GatedRegistry) -> None:
+    page.use_screen(WIDE, animates=True)
     built = images.publish("watched", layer("watched", 3 * MIB))
     blob = built.blobs[1].digest
     row = f'#transfers li:has(code[title^="{blob}"])'
@@ -261,10 +262,10 @@ def busy(browser: Browser, nodes: list[Node], images: GatedRegistry) -> Browser:
         built = images.publish(
             f"busy/{number}", layer(f"busy/{number}", size * MIB), layer(f"busy/{number}/small", 2 * MIB)
         )
+        sent = browser.text("#served")
         for place in range(3):
-            sent = browser.text("#served")
             pull(nodes[(number + place) % 3], f"busy/{number}", built)
-            browser.wait_until(lambda sent=sent: browser.text("#served") != sent, "showing the sent bytes")
+        browser.wait_until(lambda sent=sent: browser.text("#served") != sent, "showing the sent bytes")
     return browser
 
 
@@ -276,10 +277,7 @@ def test_page_fits_the_screen(busy: Browser, tmp_path: Path, screen: Screen) -> 
     busy.wait_until(lambda: 0.7 < busy.run(chart) <= 1, "resizing the chart")
     background = busy.run("getComputedStyle(document.documentElement).backgroundColor")
     assert (max(map(int, background[4:-1].split(","))) < 64) == screen.dark
-    # Wait until the animations of bars have ended and the chart is redrawn.
-    busy.run(
-        "Promise.all(document.getAnimations().map(one => one.finished)).then(() => new Promise(requestAnimationFrame))"
-    )
+    busy.run("new Promise(requestAnimationFrame)")  # Until the chart is redrawn.
     # `PEERD_PICTURES=docs/images` saves the screenshots there.
     name = f"page-{screen.name}-{'dark' if screen.dark else 'light'}.png"
     screenshot = Path(os.environ.get("PEERD_PICTURES", tmp_path)) / name
