@@ -12,6 +12,7 @@ from tests.conftest import Cluster
 from tests.support import made
 from tests.support.nodes import Node, running_nodes, wait_until_agreed
 from tests.support.registry import Registry
+from tests.support.seeds import sized
 from tests.support.waiting import wait_until
 from tests.support.wire import End
 
@@ -58,9 +59,9 @@ def nodes(new_folder: Callable[[], Path], registry: Registry) -> Iterator[list[N
     ("how", "other_source"),
     [
         ("is killed", "upstream"),
-        ("is killed", "another node"),
         ("stalls", "another node"),
         ("leaves", "upstream"),
+        *sized([], soak=[("is killed", "another node")]),
     ],
 )
 def test_download_survives_loss_of_sending_node(

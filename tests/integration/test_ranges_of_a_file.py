@@ -11,13 +11,14 @@ import pytest
 from tests.support import made
 from tests.support.blob_store import BlobStore
 from tests.support.nodes import Node
+from tests.support.seeds import sized
 from tests.support.wire import Reply, Wire, byteranges
 
 pytestmark = pytest.mark.system
 
 MIB = 1 << 20
 CLIENTS = 8
-LARGEST = 8 * MIB
+LARGEST = sized(3, soak=8) * MIB
 
 Signature = Callable[[int], str]
 
@@ -83,7 +84,10 @@ def wrong(ask: Ask, reply: Reply, data: bytes) -> str | None:
 
 @pytest.mark.parametrize(
     ("signature", "size", "requests"),
-    [(unsigned, 48 * MIB, 300), (azure_sas, 32 * MIB, 100), (s3_presigned, 32 * MIB, 100)],
+    sized(
+        [(unsigned, 24 * MIB, 120), (azure_sas, 12 * MIB, 40), (s3_presigned, 12 * MIB, 40)],
+        soak=[(unsigned, 48 * MIB, 300), (azure_sas, 32 * MIB, 100), (s3_presigned, 32 * MIB, 100)],
+    ),
 )
 def test_random_ranges_are_correct_and_downloaded_once_per_node(
     nodes: list[Node],
