@@ -9,11 +9,12 @@ mkdir -p "$cache"
 exec 8>"$cache/programs.lock"
 flock 8
 
-# With a low priority, because the unit tests run meanwhile. Unlike a shell's background jobs, those of xargs end at Ctrl-C.
-nice xargs --max-procs 0 -L 1 env >/dev/null 8>&- <<END
+# The unit tests run meanwhile, so the compiler, which can use all cores, has a low priority.
+# Unlike a shell's background jobs, those of xargs end at Ctrl-C.
+xargs --max-procs 0 -L 1 env >/dev/null 8>&- <<END
 ./debian_programs.sh busybox-static chromium containerd curl docker-compose docker-registry docker.io iproute2 mmdebstrap \
     nginx-light openssl podman prometheus runc serf skopeo slirp4netns xfsprogs
-./go_programs.sh containerd oras
+nice ./go_programs.sh containerd oras
 ./conda_programs.sh ollama llama.cpp kubernetes-server etcd crane oras
 ./npm_programs.sh azurite
 END
