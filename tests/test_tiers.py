@@ -36,7 +36,6 @@ def test_unit_tests_are_reported_while_programs_are_still_downloaded(tmp_path: P
     environment = {
         "PATH": os.defpath,
         "PYTHONPATH": str(ROOT),
-        "PYTHONUNBUFFERED": "1",
         "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1",
         "XDG_CACHE_HOME": str(tmp_path),
     }

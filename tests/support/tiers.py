@@ -114,3 +114,4 @@ class Progress:
     def _print(self, line: str) -> None:
         if terminal := self._config.pluginmanager.get_plugin("terminalreporter"):
             terminal.line(f"\n{line}")
+            terminal.flush()
