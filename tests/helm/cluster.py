@@ -224,7 +224,8 @@ class Cluster:
             self._folder / f"{account}.kubeconfig", f"system:serviceaccount:peerd-ns:{account}"
         )
         process = self.node(next(iter(self.hosts))).process(document, pod["containers"][0]["name"])
-        process = replace(process, environment={**process.environment, "KUBECONFIG": str(kubeconfig)})
+        for_kubectl = {"KUBECONFIG": str(kubeconfig), "KUBECACHEDIR": str(self._folder / "kubectl")}
+        process = replace(process, environment={**process.environment, **for_kubectl})
         run = completed(process.arguments, timeout=_SECONDS)
         self.logs[document["metadata"]["name"]] = run.stderr
         kind = "Complete" if run.returncode == 0 else "Failed"

@@ -57,7 +57,9 @@ def run(api: ApiServer, folder: Path, step: str, daemon_set: str, *, seconds: fl
         f"--seconds={seconds}",
     )
     result = completed(
-        [sys.executable, SCRIPT, *arguments], timeout=60, env={"PATH": os.defpath, "KUBECONFIG": str(kubeconfig)}
+        [sys.executable, SCRIPT, *arguments],
+        timeout=60,
+        env={"PATH": os.defpath, "HOME": str(kubeconfig.parent), "KUBECONFIG": str(kubeconfig)},
     )
     assert result.returncode == code, result.stderr
     return result.stderr

@@ -5,7 +5,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
-from tests.support.needs import installed
+from tests.support.needs import CACHE, installed
 from tests.support.traces import discarding_changes
 
 
@@ -23,7 +23,8 @@ def output_of(command: Sequence[str | Path], **options: Any) -> str:
 
 def skopeo_command() -> list[str]:
     """Runs skopeo without the machine's policy, and without adding to its list of known blobs."""
-    return [*discarding_changes("/var/lib"), installed("skopeo", "skopeo"), "--insecure-policy"]
+    for_users = ("env", f"XDG_DATA_HOME={CACHE / 'skopeo'}")
+    return [*discarding_changes("/var/lib"), *for_users, installed("skopeo", "skopeo"), "--insecure-policy"]
 
 
 def skopeo(*arguments: str) -> str:
