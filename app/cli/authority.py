@@ -18,7 +18,7 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
-from app.doctor.pem import PemUnreadable, read_certificates, read_key
+from app.cli.pem import PemUnreadable, read_certificates, read_key
 from app.errors import BadRequest, PeerdError
 
 # Certificates are valid from one day before their creation, because clocks in a cluster differ, sometimes by a time

@@ -6,26 +6,23 @@ import os
 import shutil
 import socket
 import ssl
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
 
-from cryptography import x509
-from cryptography.exceptions import InvalidSignature
-
 from app.api.models import Cache, Status
 from app.calls.table import LOAD
 from app.client import api
 from app.client.node import Node, NodeUnreachable, NotPeerd, fault_text, recognise
 from app.containerd.mirrors import mirror_url, node_url
+from app.doctor.certificate import check_certificate
 from app.doctor.chart import Release, worded
 from app.doctor.finding import Finding, counted, failed, ok, size_text, warning
 from app.doctor.mirroring import advise_igzip, check_logins, examine_mirroring, nearest_existing, observe_mirroring
 from app.doctor.overlaybd import check_overlaybd
-from app.doctor.pem import PemUnreadable, read_certificates, read_key
 from app.errors import PeerdError
 from app.http1 import Connection, NotHttp, TlsHangUp, ask
 from app.server.certificates import Certificates
@@ -33,7 +30,6 @@ from app.server.rejections import reason_of
 from app.settings import Address, Settings, TlsFiles
 from peerd_gossip.transport.tls import fault_of
 
-_CERTIFICATE_DAYS_MIN = 14
 # With less free space, a disk that other programs also write to is practically full.
 _FREE_BYTES_MIN = 1 << 30
 _ANSWER_SECONDS = 5.0
@@ -256,37 +252,6 @@ def _owner(listener: ListenerFacts) -> str:
     return "this node" if listener.is_this_node else listener.member
 
 
-def check_certificate(files: TlsFiles, node: str, now: dt.datetime) -> Finding:
-    """Whether other nodes accept the certificate, and for how long."""
-    subject = "certificate"
-    advice = f"issue a new one for {node} and its address with `peerd certs issue`"
-    try:
-        certificate = read_certificates(files.cert)[0]
-        authorities = read_certificates(files.ca)
-        key = read_key(files.key)
-    except PemUnreadable as error:
-        return failed(subject, str(error), "check --tls-ca, --tls-cert and --tls-key")
-    alternatives = [one.value for one in certificate.extensions if isinstance(one.value, x509.SubjectAlternativeName)]
-    names = [name for one in alternatives for name in one.get_values_for_type(x509.DNSName)]
-    valid_from = certificate.not_valid_before_utc
-    valid_until = certificate.not_valid_after_utc
-    if key.public_key() != certificate.public_key():
-        return failed(subject, f"--tls-key is not the key of {files.cert}", "use the key that was issued with it")
-    if not _signed_by_any(certificate, authorities):
-        return failed(subject, f"{files.cert} is not signed by the CA of --tls-ca", advice + " from the cluster's CA")
-    if f"{node}.peerd" not in names:
-        found = ", ".join(names) or "nobody"
-        return failed(subject, f"{files.cert} is for {found}, and members expect {node}.peerd", advice)
-    if now >= valid_until:
-        return failed(subject, f"{files.cert} expired on {valid_until:%Y-%m-%d}", advice)
-    if now < valid_from:
-        return failed(subject, f"{files.cert} is valid from {valid_from:%Y-%m-%d}", "set this machine's clock")
-    days = (valid_until - now).days
-    if days < _CERTIFICATE_DAYS_MIN:
-        return warning(subject, f"{files.cert} expires on {valid_until:%Y-%m-%d}, in {counted(days, 'day')}", advice)
-    return ok(subject, f"{files.cert} for {node}.peerd, until {valid_until:%Y-%m-%d}")
-
-
 def check_clock(now: dt.datetime) -> Finding:
     """Whether the clock is synchronised, because the validity of certificates and tokens depends on it."""
     summary = f"{now:%Y-%m-%d %H:%M:%S} UTC"
@@ -335,11 +300,3 @@ def _check_space(folder: Path, free_bytes: int, used_bytes: int, quota_bytes: in
     else:
         advice = f"free some space, or set a smaller --cache-size: the cache cannot grow beyond {size_text(room)}"
     return warning("disk", summary, advice)
-
-
-def _signed_by_any(certificate: x509.Certificate, authorities: Iterable[x509.Certificate]) -> bool:
-    for authority in authorities:
-        with suppress(InvalidSignature, ValueError, TypeError):
-            certificate.verify_directly_issued_by(authority)
-            return True
-    return False

@@ -20,8 +20,8 @@ from app.containerd.store import ContainerdStore
 from app.containerd.store.pulls import Pull
 from app.doctor import causes
 from app.doctor.bypasses import Bypasses, is_host
+from app.doctor.certificate import check_certificate
 from app.doctor.chart import Release, worded
-from app.doctor.checks import check_certificate
 from app.doctor.finding import Finding, Severity, warning
 from app.doctor.lookups import WatchedDns
 from app.doctor.neighbours import Neighbours, fault_of, neighbours_of, why_unreachable

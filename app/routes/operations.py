@@ -75,7 +75,7 @@ def _refresh_gauges(node: Node) -> None:
     metrics.tasks.set(len(asyncio.all_tasks()))
     if node.certificates is not None:
         node.certificates.refresh()
-        metrics.certificate_expiry.set(node.certificates.expires_at)
+        metrics.certificate_expiry.set(node.certificates.in_use.expires_at)
     seen = None if node.gossip is None else node.gossip.statistics()
     members = seen.members if seen else {MemberState.ALIVE: 1}
     for state in MemberState:

@@ -7,8 +7,11 @@ CA are refused.
 
 import logging
 import ssl
+from collections.abc import Mapping
 from contextlib import suppress
+from dataclasses import dataclass
 from pathlib import Path
+from typing import Any, Self
 
 from app.settings import TlsFiles
 
@@ -21,13 +24,36 @@ log = logging.getLogger(__name__)
 _Stamp = tuple[tuple[int, int, int], ...]
 
 
+@dataclass(frozen=True, slots=True)
+class Certificate:
+    """What a certificate says. `names` are its DNS names, and times are in seconds since the epoch."""
+
+    common_name: str
+    names: tuple[str, ...]
+    begins_at: float
+    expires_at: float
+
+    @classmethod
+    def of(cls, fields: Mapping[str, Any]) -> Self:
+        """Read the format of `SSLSocket.getpeercert`."""
+        subject = dict(pair for part in fields["subject"] for pair in part)
+        names = tuple(name for kind, name in fields.get("subjectAltName", ()) if kind == "DNS")
+        begins_at = ssl.cert_time_to_seconds(fields["notBefore"])
+        return cls(subject.get("commonName", ""), names, begins_at, ssl.cert_time_to_seconds(fields["notAfter"]))
+
+    @property
+    def lifetime(self) -> float:
+        """In seconds."""
+        return self.expires_at - self.begins_at
+
+
 class Certificates:
     """TLS 1.3 contexts for servers and clients. The constructor raises OSError or ValueError for unusable files."""
 
     def __init__(self, files: TlsFiles) -> None:
         self._files = files
         self._stamp = self._current_stamp()
-        self._server, self._client, self.expires_at = self._load()
+        self._server, self._client, self.in_use = self._load()
         self.generation = 0
 
     def server(self) -> ssl.SSLContext:
@@ -41,45 +67,76 @@ class Certificates:
         return self._client
 
     def refresh(self) -> None:
-        """Reload the files if they changed. `expires_at` and `generation` are those of the certificate in use."""
+        """Reload the files if they changed. `generation` counts how often `in_use` was replaced."""
         try:
             stamp = self._current_stamp()
             if stamp == self._stamp:
                 return
-            self._server, self._client, self.expires_at = self._load()
+            self._server, self._client, self.in_use = self._load()
         except (OSError, ssl.SSLError, ValueError) as error:
             log.warning("changed certificates cannot be used yet: %s; the previous ones stay in use", error)
             return
         self._stamp = stamp
         self.generation += 1
-        log.info("certificates were read again; this node's ends at %d (seconds since the epoch)", self.expires_at)
+        expires_at = self.in_use.expires_at
+        log.info("certificates were read again; this node's ends at %d (seconds since the epoch)", expires_at)
 
     def _current_stamp(self) -> _Stamp:
         stats = [path.stat() for path in (self._files.ca, self._files.cert, self._files.key)]
         return tuple((one.st_dev, one.st_ino, one.st_mtime_ns) for one in stats)
 
-    def _load(self) -> tuple[ssl.SSLContext, ssl.SSLContext, float]:
-        server = self._new_context(ssl.PROTOCOL_TLS_SERVER)
-        client = self._new_context(ssl.PROTOCOL_TLS_CLIENT)
+    def _load(self) -> tuple[ssl.SSLContext, ssl.SSLContext, Certificate]:
+        server = _new_context(self._files, ssl.PROTOCOL_TLS_SERVER)
+        client = _new_context(self._files, ssl.PROTOCOL_TLS_CLIENT)
         # A resumed session has no certificate check, so it would admit peers whose CA has been replaced.
         server.num_tickets = 0
-        return server, client, _expiry_of(self._files.cert, server)
+        return server, client, _presented_by(server, self._files.cert)
 
-    def _new_context(self, protocol: int) -> ssl.SSLContext:
-        """A context that requires a certificate of the cluster's CA from the other end, and at least TLS 1.3."""
-        context = ssl.SSLContext(protocol)
-        context.minimum_version = ssl.TLSVersion.TLSv1_3
-        try:
-            context.load_cert_chain(self._files.cert, self._files.key, password=self._refuse_password)
-            context.load_verify_locations(self._files.ca)
-        except ssl.SSLError as error:
-            raise ValueError(_fault(self._files, error)) from error
-        context.verify_mode = ssl.CERT_REQUIRED
-        return context
 
-    def _refuse_password(self) -> str:
+def verified_chain(files: TlsFiles) -> list[Certificate]:
+    """The chain from a node's certificate to the CA, as another node with the same CA would verify it.
+
+    Names and dates are left to the caller.
+
+    Raises:
+        ssl.SSLCertVerificationError: TLS refuses the certificate, for a server or for a client.
+        OSError, ValueError: a file is unusable.
+    """
+    # The dates decide between a renewed CA and its predecessor, if the CA's file has both.
+    with suppress(ssl.SSLCertVerificationError):
+        return _chain(files, 0)
+    return _chain(files, _NO_CHECK_TIME)
+
+
+def _chain(files: TlsFiles, flags: int) -> list[Certificate]:
+    server = _new_context(files, ssl.PROTOCOL_TLS_SERVER)
+    client = _new_context(files, ssl.PROTOCOL_TLS_CLIENT)
+    client.check_hostname = False
+    client.verify_flags |= flags
+    server.verify_flags |= flags
+    client_end, server_end = _shake_hands(client, server)
+    server_end.do_handshake()
+    # Public from Python 3.13 on, but only as DER, which `ssl` cannot parse.
+    chain = client_end._sslobj.get_verified_chain()  # type: ignore[attr-defined]  # noqa: SLF001
+    return [Certificate.of(one.get_info()) for one in chain]
+
+
+def _new_context(files: TlsFiles, protocol: int) -> ssl.SSLContext:
+    """A context that requires a certificate of the cluster's CA from the other end, and at least TLS 1.3."""
+
+    def refuse_password() -> str:
         """Called for an encrypted key. OpenSSL would ask on the terminal."""
-        raise ValueError(f"{self._files.key} is encrypted; save the key without a password")
+        raise ValueError(f"{files.key} is encrypted; save the key without a password")
+
+    context = ssl.SSLContext(protocol)
+    context.minimum_version = ssl.TLSVersion.TLSv1_3
+    try:
+        context.load_cert_chain(files.cert, files.key, password=refuse_password)
+        context.load_verify_locations(files.ca)
+    except ssl.SSLError as error:
+        raise ValueError(_fault(files, error)) from error
+    context.verify_mode = ssl.CERT_REQUIRED
+    return context
 
 
 def _fault(files: TlsFiles, error: ssl.SSLError) -> str:
@@ -92,23 +149,23 @@ def _fault(files: TlsFiles, error: ssl.SSLError) -> str:
     return f"{files.ca}, {files.cert} or {files.key} is damaged: {error.reason}"
 
 
-def _expiry_of(certificate: Path, context: ssl.SSLContext) -> float:
-    """When a certificate expires or expired, in seconds since the epoch.
-
-    Raises ssl.SSLError if it is not valid for servers.
-
-    A handshake in memory shows both, as another node would see them.
-    """
+def _presented_by(server: ssl.SSLContext, file: Path) -> Certificate:
+    """The certificate that a context has loaded from a file. Raises ssl.SSLError if it is not valid for servers."""
     reader = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     reader.check_hostname = False
-    reader.load_verify_locations(certificate)
+    reader.load_verify_locations(file)
     reader.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN | _NO_CHECK_TIME
+    client_end, _ = _shake_hands(reader, server)
+    return Certificate.of(client_end.getpeercert() or {})
+
+
+def _shake_hands(client: ssl.SSLContext, server: ssl.SSLContext) -> tuple[ssl.SSLObject, ssl.SSLObject]:
+    """Both ends of a connection in memory. The client has verified the server, and the server not yet the client."""
     to_server, to_client = ssl.MemoryBIO(), ssl.MemoryBIO()
-    client = reader.wrap_bio(to_client, to_server)
-    server = context.wrap_bio(to_server, to_client, server_side=True)
-    for end in (client, server):  # Each end sends its first messages, and waits for a reply.
+    client_end = client.wrap_bio(to_client, to_server)
+    server_end = server.wrap_bio(to_server, to_client, server_side=True)
+    for end in (client_end, server_end):  # Each end sends its first messages, and waits for a reply.
         with suppress(ssl.SSLWantReadError):
             end.do_handshake()
-    client.do_handshake()
-    received = client.getpeercert() or {}
-    return float(ssl.cert_time_to_seconds(str(received["notAfter"])))
+    client_end.do_handshake()
+    return client_end, server_end

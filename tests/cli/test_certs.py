@@ -15,7 +15,7 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec, rsa
 
 from app.cli.authority import Credentials, issue, new_authority, trusted_certificates
-from app.doctor.pem import read_certificates, read_key
+from app.cli.pem import read_certificates, read_key
 from tests.cli.conftest import Peerd
 from tests.support.needs import installed
 

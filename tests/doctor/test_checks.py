@@ -11,13 +11,12 @@ from unittest.mock import Mock, patch
 import pytest
 
 from app.api.models import Cache
-from app.cli.authority import issue, new_authority
 from app.client.node import Node, NodeUnreachable, NotPeerd
 from app.containerd.config import ContainerdConfig, plugin_section
 from app.doctor import checks
 from app.doctor.checks import ListenerFacts
+from app.doctor.finding import ok
 from app.doctor.mirroring import ConfigFacts, ContainerdFacts, MirrorFileFacts, MirroringFacts, examine_mirroring
-from app.doctor.pem import PemUnreadable
 from app.observability.metrics import MIRROR_FAULTS
 from app.settings import load_settings
 
@@ -34,8 +33,7 @@ LISTENERS = (
     ListenerFacts("node-b", False, "peer", "10.0.0.2:5001"),
     ListenerFacts("node-b", False, "gossip", "10.0.0.2:5002"),
 )
-CA = new_authority(days=1000, now=NOW)
-CERTIFICATE = issue(CA, "node-a", [], days=300, now=NOW)
+CERTIFICATE = ok("certificate", "/etc/peerd/node-a.crt for node-a.peerd, until 2026-12-26")
 TLS = {"tls_ca": Path("ca.crt"), "tls_cert": Path("/etc/peerd/node-a.crt"), "tls_key": Path("node-a.key")}
 SETTINGS = load_settings({"node_name": "node-a", "advertise_host": "127.0.0.1", "cache_min_free": "0"}, {})
 CACHE = {"free_bytes": 50 << 30, "used_bytes": 4 << 30, "quota_bytes": 10 << 30, "contents": 0, "chunks": 0}
@@ -57,14 +55,13 @@ def report(**faults: Any) -> list[str]:
     node.doors.http = "127.0.0.1:30000"
     members = SimpleNamespace(alive=given("alive", 3), failed=given("failed", 0))
     status = SimpleNamespace(node=node, members=members, report=None, cache=Cache(**CACHE | given("disk", {})))
-    own, settings = given("certificate", CERTIFICATE), SETTINGS.model_copy(update=given("tls", TLS))
+    settings = SETTINGS.model_copy(update=given("tls", TLS))
     with patch.multiple(
         checks,
         recognise=Mock(side_effect=[given("node", None), given("endpoint", None)]),
         api=Mock(status=Mock(return_value=status)),
         observe_listeners=Mock(return_value=given("listeners", LISTENERS)),
-        read_certificates=Mock(side_effect=[given("unreadable", [own.certificate]), [CA.certificate]]),
-        read_key=Mock(return_value=own.key),
+        check_certificate=Mock(return_value=CERTIFICATE),
         ctypes=Mock(**{"CDLL.return_value.adjtimex.return_value": given("adjtimex", 0)}),
         os=Mock(access=Mock(return_value=False), statvfs=Mock(side_effect=OSError)),
         shutil=Mock(wraps=shutil, which=Mock(return_value=given("igzip", "/usr/bin/igzip"))),
@@ -158,17 +155,6 @@ FAULTS: dict[str, dict[str, object]] = {
     "a peer's port is closed": {"listeners": with_unreachable(2, "timed out")},
     "its own gossip port is not at the advertised address": {"listeners": with_unreachable(1, "Connection refused")},
     "members of another CA": {"listeners": with_distrusted_members("its certificate was issued by another CA")},
-    "the certificate cannot be read": {"unreadable": PemUnreadable("Permission denied")},
-    "the key of another certificate": {"certificate": replace(CERTIFICATE, key=CA.key)},
-    "the certificate of another CA": {
-        "certificate": issue(new_authority(days=9, now=NOW), "node-a", [], days=9, now=NOW)
-    },
-    "the certificate of another node": {"certificate": issue(CA, "node-b", [], days=300, now=NOW)},
-    "the certificate has expired": {"certificate": issue(CA, "node-a", [], days=1, now=NOW - dt.timedelta(days=1))},
-    "the certificate expires soon": {"certificate": issue(CA, "node-a", [], days=3, now=NOW)},
-    "the certificate is not valid yet": {
-        "certificate": issue(CA, "node-a", [], days=300, now=NOW + dt.timedelta(days=2))
-    },
     "the clock is not synchronised": {"adjtimex": 5},
     "the disk is full": {"disk": {"free_bytes": 10 << 20}},
     "the disk is fuller than --cache-min-free": {"disk": {"min_free_bytes": 60 << 30}},

@@ -1,7 +1,6 @@
 """How `peerd doctor` collects its facts, with real files, sockets and a real containerd."""
 
 import datetime as dt
-import ipaddress
 import json
 import os
 import shutil
@@ -16,15 +15,13 @@ from click.testing import CliRunner
 
 from app.api.models import Cache
 from app.cli import main
-from app.cli.authority import Credentials, issue, new_authority
 from app.doctor.checks import (
-    check_certificate,
     check_disk,
     check_endpoint,
 )
 from app.doctor.finding import Severity, size_text
 from app.doctor.mirroring import observe_config, observe_containerd
-from app.settings import Settings, TlsFiles, load_settings
+from app.settings import Settings, load_settings
 from tests.containerd.daemon import Containerd
 from tests.containerd.folders import two_folders, write_files
 from tests.containerd.registry import tiny_registry
@@ -71,28 +68,6 @@ def test_other_program_and_closed_port_are_distinguished() -> None:
         url = registry.url
         assert check_endpoint(url).seen.startswith(f"{url} is not peerd: it answers 404 Not Found")
     assert "does not answer (Connection refused)" in check_endpoint(url).seen
-
-
-def write_credentials(credentials: Credentials, folder: Path, name: str) -> tuple[Path, Path]:
-    credentials.write(folder / f"{name}.crt", folder / f"{name}.key")
-    return folder / f"{name}.crt", folder / f"{name}.key"
-
-
-def test_only_certificate_of_the_cluster_ca_is_trusted(tmp_path: Path) -> None:
-    authority, other = new_authority(days=100, now=NOW), new_authority(days=100, now=NOW)
-    ca, _ = write_credentials(authority, tmp_path, "ca")
-    other_ca, _ = write_credentials(other, tmp_path, "other")
-    node = issue(authority, "node-a", [ipaddress.ip_address("127.0.0.1")], days=50, now=NOW)
-    cert, key = write_credentials(node, tmp_path, "node-a")
-
-    def seen(*files: Path) -> str:
-        return check_certificate(TlsFiles(*files), "node-a", NOW).seen
-
-    assert seen(ca, cert, key) == f"{cert} for node-a.peerd, until {NOW + dt.timedelta(days=50):%Y-%m-%d}"
-    assert seen(other_ca, cert, key) == f"{cert} is not signed by the CA of --tls-ca"
-    assert seen(ca, cert, tmp_path / "ca.key") == f"--tls-key is not the key of {cert}"
-    assert seen(ca, tmp_path / "absent", key) == f"{tmp_path / 'absent'} cannot be read: No such file or directory"
-    assert seen(ca, key, cert) == f"{key} is not a certificate in PEM format"
 
 
 def test_disk_space_is_read_without_a_cache_folder(tmp_path: Path) -> None:

@@ -87,12 +87,12 @@ def test_certificates_change_only_when_all_files_are_valid(tmp_path, authority):
     written(tmp_path / "a", authority, "node-a", days=5, now=NOW)
     assert certificates.client() is not before
     assert certificates.generation == 1
-    assert certificates.expires_at == pytest.approx((NOW + dt.timedelta(days=5)).timestamp(), abs=2)
+    assert certificates.in_use.expires_at == pytest.approx((NOW + dt.timedelta(days=5)).timestamp(), abs=2)
 
 
 def test_expiry_of_an_expired_certificate_is_read(tmp_path, authority):
     ended = written(tmp_path, authority, "node-a", days=5, now=LONG_AGO)
-    assert Certificates(ended).expires_at == pytest.approx((LONG_AGO + dt.timedelta(days=5)).timestamp(), abs=2)
+    assert Certificates(ended).in_use.expires_at == pytest.approx((LONG_AGO + dt.timedelta(days=5)).timestamp(), abs=2)
 
 
 async def test_idle_connection_does_not_delay_shutdown(tls):
