@@ -11,6 +11,7 @@ from socket import socket
 from app.cache.chunk_cache import ChunkCache
 from app.cache.layout import Layout
 from app.calls.build import Cluster
+from app.calls.facts import Facts
 from app.concurrency.tasks import Tasks
 from app.concurrency.threads import Threads
 from app.configured import certificates_of, opened_upstream
@@ -23,7 +24,6 @@ from app.doctor.health import Health
 from app.doctor.lookups import WatchedDns
 from app.hub.hub import open_hubs
 from app.keeping.build import Keeping
-from app.keeping.facts import Facts
 from app.keeping.holdings import Holdings, parts_of, stored_holdings
 from app.keeping.kept_list import ReadLabels
 from app.observability.copies import Copies
@@ -35,6 +35,7 @@ from app.observability.savings import SavingsCounter
 from app.observability.transfers import Transfers
 from app.operations.build import Operations
 from app.operations.loads import load_of
+from app.preparing.build import Preparing
 from app.reading.build import Core
 from app.routes.error_responses import answer_error
 from app.routes.node import Node
@@ -203,7 +204,7 @@ async def _build(
     store.follow(lambda _change: core.reader.proofs.catch_up())
     upstream.follow_redirects(core.library.keys.note_redirect)
     facts = Facts(settings.node_name, gossip, base.advertiser.holder())
-    keeping = Keeping(settings, base.holdings, facts, store, cluster.others, upstream, core, tasks=tasks)
+    keeping = Keeping(settings, base.holdings, facts, cluster.others, upstream, core)
     consent = Consent(
         settings,
         core,
@@ -216,6 +217,18 @@ async def _build(
         tasks=tasks,
     )
     hubs = open_hubs(settings.hub, upstream.hub_api, core, consent.own_access, consent.labels)
+    preparing = Preparing(
+        settings,
+        cache,
+        store,
+        facts,
+        cluster.others,
+        consent.own_access,
+        has_clients=lambda: bool(transfers),
+        on_written=written_to_containerd,
+        tasks=tasks,
+        rng=_RANDOM,
+    )
 
     # Background work. It ends before what it uses, and keeping also before a handover.
     operation_tasks = Tasks()
@@ -239,15 +252,9 @@ async def _build(
     await stack.enter_async_context(store.running())
     await base.until_handover.enter_async_context(await stack.enter_async_context(keeping_tasks))
     await stack.enter_async_context(operation_tasks)
+    preparing.start(keeping_tasks)
     goals = keeping.start(
-        cache,
-        consent,
-        operations.puller,
-        has_clients=lambda: bool(transfers),
-        on_written=written_to_containerd,
-        read_labels=read_labels,
-        tasks=keeping_tasks,
-        rng=_RANDOM,
+        consent, operations.puller, preparing, read_labels=read_labels, tasks=keeping_tasks, rng=_RANDOM
     )
 
     node = Node(
@@ -259,7 +266,7 @@ async def _build(
         hubs=hubs,
         operations=operations,
         goals=goals,
-        own_pulls=keeping.own_pulls,
+        own_pulls=preparing.own_pulls,
         health=health,
         savings=savings,
         copies=copies,
@@ -273,7 +280,7 @@ async def _build(
         certificates=base.certificates,
         doors={"metrics": None, "hub": None, "peer": None, "gossip": gossip.me.gossip_addr if gossip else None},
     )
-    calls = [*operations.routes, *keeping.routes, *health.routes]
+    calls = [*operations.routes, *keeping.routes, *preparing.routes, *health.routes]
     return node, cluster.listener(core, consent, hubs, threads, calls) if gossip else None
 
 

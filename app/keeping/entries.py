@@ -93,7 +93,7 @@ def parse_list(text: bytes) -> tuple[tuple[ListEntry, ...], str | None]:
 
 def _entry(value: object) -> ListEntry:
     if isinstance(value, str):
-        return ListEntry(Goal(parse_reference(value), "kept"))
+        return ListEntry(Goal(parse_reference(value)))
     written = _Written.model_validate(value if isinstance(value, dict) else {})
     named = [(kind, text) for kind in _KINDS if (text := getattr(written, kind)) is not None]
     if len(named) != 1:
@@ -106,5 +106,5 @@ def _entry(value: object) -> ListEntry:
         raise ValueError("only an image can be unpacked")
     if (written.include or written.exclude) and kind != "model":
         raise ValueError("include and exclude are only for models")
-    goal = Goal(reference, "kept", written.unpack, Selection(written.include, written.exclude))
+    goal = Goal(reference, written.unpack, Selection(written.include, written.exclude))
     return ListEntry(goal, tuple(sorted(written.selector.items())), written.copies)

@@ -1,4 +1,4 @@
-"""What nodes store and tell each other about kept and prepared content. It must not change (docs/design.md, Formats).
+"""What nodes store and tell each other about kept content. It must not change (docs/design.md, Formats).
 
 The sentences here are protocol, not prose. A node publishes their hashes, and others look up the same hashes. So if one
 letter of a sentence, an ID or the ranking differs, nodes of two releases miss each other's copies, and report no error.
@@ -15,25 +15,17 @@ from typing import Final
 from pydantic import TypeAdapter
 
 from app.calls.documents import GoalReason
-from app.content.digest import Digest
-from app.content.manifest_document import Platform
 from app.content.names import Name, Resolution
 from app.content.reference import FileReference, ImageReference, ModelReference, Reference, Selection, full_text
+from app.preparing.formats import HAS_GOALS
 
 # Facts in the Bloom filter
-
-KEYS_PER_FACT = 6
-
-
-def filter_keys(fact: str) -> list[str]:
-    """The keys that stand for a fact."""
-    return [f"fact:{number}:{fact}" for number in range(KEYS_PER_FACT)]
 
 
 class Statement(StrEnum):
     """What a node says about kept content."""
 
-    GOALS = "has goals"
+    GOALS = HAS_GOALS
     VERSIONS = "names the versions that it holds"
     PLATFORM = "names its platform"
     UNDECIDED = "does not know yet which entries are for it"
@@ -55,57 +47,11 @@ def changes_of(goal_id: str, entries: Iterable[tuple[str, int | None, bool]]) ->
     return Statement.CHANGED.about(goal_id), Statement.CHANGED.about(goal_id, repr(list(entries)))
 
 
-# Facts about prepared images
-
-FOLLOWS_PULLS: Final = "follows pulls in progress"
-"""The fact that a node takes notices of pulls that have not ended. Nodes up to 0.4.0 do not."""
-
-STEP_BYTES_MIN = 16 << 20
-STEPS_MAX = 32
-"""The progress of a blob is published in steps, because each is a change of the node's filter."""
-
-
-def uses(image: ImageReference) -> str:
-    """The fact that a node's containerd has some image of this repository, for the platform of this node."""
-    return f"uses {image.registry}/{image.repository} on {Platform.here()}"
-
-
-def pulls(image: ImageReference) -> str:
-    """The fact that a node's containerd is pulling an image."""
-    return f"pulls {image.registry}/{image.repository}@{image.digest}"
-
-
-def has_pulled(image: ImageReference) -> str:
-    """The fact that a node's containerd has an image."""
-    return f"has pulled {image.registry}/{image.repository}@{image.digest}"
-
-
-def knows(image: ImageReference) -> str:
-    """The fact that a node needs no notice of an image."""
-    return f"knows {image.registry}/{image.repository}@{image.digest}"
-
-
-def needs_links(image: ImageReference) -> str:
-    """The fact that a node's containerd downloads for a pull, while the node is about to unpack this image."""
-    return f"pulling {image.digest}"
-
-
-def steps_of(size: int) -> list[int]:
-    """The positions at which the progress of a blob is published. The last is its size."""
-    step = max(STEP_BYTES_MIN, size // STEPS_MAX + 1)
-    return [*range(step, size, step), size]
-
-
-def has_received(digest: Digest, stop: int) -> str:
-    """The fact that a node has the bytes of a blob before one of its steps. They may not be verified yet."""
-    return f"has received {digest} up to {stop}"
-
-
 # IDs and the ranking
 
 
 def id_of_goal(reason: GoalReason, reference: Reference, selection: Selection) -> str:
-    """See `Goal.id`."""
+    """See `Goal.id`. In reports, a prepared image has such an ID too."""
     return _short_hash(repr((reason, full_text(reference), sorted(selection.include), sorted(selection.exclude))))
 
 

@@ -1,37 +1,33 @@
-"""What a node should have, how far it is with that, and the interface of those that give the keeper goals."""
+"""What a node should keep, and how far it is with that."""
 
-from collections.abc import Collection
 from dataclasses import dataclass
 from functools import cached_property
-from typing import Literal, Protocol
+from typing import Literal
 
-from app.calls.documents import GoalReason, GoalState
+from app.calls.documents import GoalState
 from app.content.reference import ALL_FILES, ImageReference, Reference, Selection
-from app.errors import PeerdError
 from app.keeping.formats import id_of_goal, subject_of
 from app.operations.puller import PullJob
 
 
 @dataclass(frozen=True)
 class Goal:
-    """Content that this node should have.
+    """Content that this node should keep.
 
     Attributes:
-        reference: the tag or branch of a kept goal is followed. A prepared image has a digest, and its tag if known.
-        reason: kept content is not evicted. Prepared content comes from other nodes, and only its snapshots must stay.
+        reference: its tag or branch is followed.
         unpack: whether containerd must also have the snapshots of the image.
         selection: the files of a model.
     """
 
     reference: Reference
-    reason: GoalReason
     unpack: bool = False
     selection: Selection = ALL_FILES
 
     @cached_property
     def id(self) -> str:
-        """Identifies the content and the reason, on all nodes and across restarts."""
-        return id_of_goal(self.reason, self.reference, self.selection)
+        """Identifies the content on all nodes and across restarts."""
+        return id_of_goal("kept", self.reference, self.selection)
 
     @cached_property
     def subject(self) -> str:
@@ -68,14 +64,3 @@ class Progress:
     checks: int = 0
     failures: int = 0
     due_at: float = 0.0
-
-
-class Unsuitable(PeerdError):
-    """A goal can never be reached on this node, for example with a lazy snapshotter. It is skipped, not retried."""
-
-
-class GoalSource(Protocol):
-    """Decides what this node should have."""
-
-    def goals(self) -> Collection[Goal]:
-        """The current goals, from memory. The keeper asks every second, and gives up the goals that are missing."""

@@ -3,30 +3,32 @@
 import asyncio
 import logging
 import random
-from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterable
 from contextlib import suppress
 from dataclasses import replace
 
+from app.calls.facts import Facts
 from app.concurrency.tasks import Tasks
 from app.consent.access import scope_of
 from app.content.digest import Digest
 from app.content.manifest_document import Platform
 from app.content.reference import ImageReference
 from app.errors import NotCached, PeerdError
-from app.keeping.facts import Facts
 from app.keeping.formats import Statement
-from app.keeping.goal import Goal, GoalSource, Progress, Unsuitable
+from app.keeping.goal import Goal, Progress
 from app.keeping.holdings import Holdings
+from app.keeping.kept_list import KeptList
 from app.keeping.rules import is_ready
-from app.keeping.unpacking import Unpacker
+from app.preparing.layers import Unsuitable
+from app.preparing.unpacking import Owner, Unpacker
 
 log = logging.getLogger(__name__)
 
 ROUND_SECONDS = 1.0
-"""How often the sources are asked and the goals are looked at. A round reads only memory."""
+"""How often the goals are looked at. A round reads only memory."""
 
-RETRY_SECONDS = {"kept": 2.0, "prepared": 0.25}
-"""The pause after a failure. It doubles with each further one. A notice can arrive before its sender's filter."""
+RETRY_SECONDS = 2.0
+"""The pause after a failure. It doubles with each further one."""
 
 SLOW_INTERVALS = 5
 """The longest pause, in intervals: after failures, and between the checks of a deleted image. Nodes do not share
@@ -34,10 +36,10 @@ upstream's errors, so each one asks by itself."""
 
 
 class Keeper:
-    """Pursues the goals of its sources.
+    """Pursues the goals of this node.
 
     Args:
-        sources: decide the goals.
+        kept: decides the goals.
         fetch: brings the current version of a kept goal into the cache.
         holdings: what `fetch` has completed.
         unpacker: for goals that ask for it.
@@ -49,7 +51,7 @@ class Keeper:
 
     def __init__(
         self,
-        sources: Sequence[GoalSource],
+        kept: KeptList,
         fetch: Callable[[Progress], Awaitable[None]],
         holdings: Holdings,
         unpacker: Unpacker,
@@ -60,7 +62,7 @@ class Keeper:
         rng: random.Random,
     ) -> None:
         self._progress: dict[str, Progress] = {}
-        self._sources = sources
+        self._kept = kept
         self._fetch = fetch
         self._holdings = holdings
         self._unpacker = unpacker
@@ -90,13 +92,13 @@ class Keeper:
         async with Tasks() as tasks:
             while True:
                 self._woken.clear()
-                await self._set_goals({goal.id: goal for source in self._sources for goal in source.goals()})
+                await self._set_goals({goal.id: goal for goal in self._kept.goals()})
                 for progress in self.current():
                     if (identity := progress.goal.id) not in self._attempts and clock() >= progress.due_at:
                         self._attempts[identity] = tasks.create_task(self._attempt(progress), name=f"goal {identity}")
                 self._facts.publish("progress", self._statements())
                 with suppress(TimeoutError):
-                    async with asyncio.timeout(ROUND_SECONDS if self._sources else None):
+                    async with asyncio.timeout(ROUND_SECONDS):
                         await self._woken.wait()
 
     async def _set_goals(self, goals: dict[str, Goal]) -> None:
@@ -106,18 +108,17 @@ class Keeper:
                     attempt.cancel()
                     await asyncio.wait([attempt])
                 if old.goal.unpack:
-                    await self._unpacker.release(old.goal)
+                    self._unpacker.release(_owner_of(old.goal))
                 del self._progress[identity]
         self._progress = {identity: self._progress.get(identity) or Progress(goal) for identity, goal in goals.items()}
 
     def _is_reached(self, progress: Progress) -> bool:
         goal = progress.goal
         image = self._to_unpack(progress)
-        is_kept = progress.goal.reason == "kept"
         return is_ready(
-            is_whole=not is_kept or self._holdings.whole(goal.id) is not None,
-            is_checked=not is_kept or (progress.is_checked and not self._is_newly_refused(progress)),
-            is_unpacked=image is None or self._unpacker.holds(goal, image),
+            is_whole=self._holdings.whole(goal.id) is not None,
+            is_checked=progress.is_checked and not self._is_newly_refused(progress),
+            is_unpacked=image is None or self._unpacker.holds(_owner_of(goal), image),
         )
 
     def _is_newly_refused(self, progress: Progress) -> bool:
@@ -139,13 +140,13 @@ class Keeper:
             await self._reach(progress)
             progress.failures = 0
             intervals = SLOW_INTERVALS if progress.upstream == "deleted" else 1
-            pause = self._interval_seconds * intervals if goal.reason == "kept" else float("inf")
+            pause = self._interval_seconds * intervals
         except Exception as error:
             if not isinstance(error, PeerdError | OSError):
-                log.exception("%s (%s) failed", goal.reference, goal.reason)
+                log.exception("%s (kept) failed", goal.reference)
             progress.state = "failed"
             progress.why = str(error) or type(error).__name__
-            pause = RETRY_SECONDS[goal.reason] * 2 ** min(progress.failures, 20)
+            pause = RETRY_SECONDS * 2 ** min(progress.failures, 20)
             if isinstance(error, NotCached):  # While the disk fills, each attempt would download in vain.
                 pause = max(pause, self._interval_seconds)
             pause = min(pause, self._interval_seconds * SLOW_INTERVALS)
@@ -154,32 +155,28 @@ class Keeper:
                 asyncio.get_running_loop().call_later(1.2 * pause, self.wake)  # Just after it is due.
         progress.job = None
         progress.due_at = asyncio.get_running_loop().time() + pause * self._rng.uniform(0.9, 1.1)
-        if (progress.state, progress.why) != said and (progress.failures <= 1 or goal.reason == "prepared"):
-            # The web page shows warnings to all clients, and a prepared image may be private.
-            level = logging.WARNING if progress.why and goal.reason == "kept" else logging.INFO
+        if (progress.state, progress.why) != said and progress.failures <= 1:
+            level = logging.WARNING if progress.why else logging.INFO
             why = f": {progress.why}" if progress.why else ""
-            log.log(level, "%s (%s): %s%s", goal.reference, goal.reason, progress.state, why)
+            log.log(level, "%s (kept): %s%s", goal.reference, progress.state, why)
         self._attempts.pop(goal.id, None)
         if (progress.state, progress.why) != said:
             self._woken.set()
 
     async def _reach(self, progress: Progress) -> None:
         goal = progress.goal
-        is_in_time = False
-        if goal.reason == "kept":
-            was_refused = self._is_refused(goal)
-            await self._fetch(progress)
-            progress.was_refused = was_refused and self._is_refused(goal)
-        if (image := self._to_unpack(progress)) is not None and not self._unpacker.holds(goal, image):
+        was_refused = self._is_refused(goal)
+        await self._fetch(progress)
+        progress.was_refused = was_refused and self._is_refused(goal)
+        if (image := self._to_unpack(progress)) is not None and not self._unpacker.holds(_owner_of(goal), image):
             progress.state = "unpacking"
             progress.unsuitable = None
             try:
-                is_in_time = await self._unpacker.unpack(goal, image)
+                await self._unpacker.unpack(_owner_of(goal), image)
             except Unsuitable as error:
                 progress.unsuitable = image, f"not unpacked: {error}"
-        progress.state = "skipped" if progress.unsuitable and goal.reason == "prepared" else "ready"
-        note = _NOTES.get("pulled" if goal.reason == "prepared" and not is_in_time else progress.upstream)
-        progress.why = progress.unsuitable[1] if progress.unsuitable else note
+        progress.state = "ready"
+        progress.why = progress.unsuitable[1] if progress.unsuitable else _NOTES.get(progress.upstream)
 
     def _statements(self) -> Iterable[str]:
         if self._progress:
@@ -194,7 +191,7 @@ class Keeper:
 
     def _statements_of_trouble(self, progress: Progress) -> Iterable[str]:
         goal = progress.goal
-        if goal.reason == "kept" and progress.failures:
+        if progress.failures:
             yield Statement.FAILS.about(goal.id)
         if (held := self._holdings.get(goal.id)) and (held.is_deleted or progress.upstream != "available"):
             yield Statement.IRREPLACEABLE.about(goal.id)
@@ -203,8 +200,11 @@ class Keeper:
                 yield from (Statement.DELETED.about(part, scope) for part in held.parts)
 
 
+def _owner_of(goal: Goal) -> Owner:
+    return Owner(goal.id, is_kept=True)
+
+
 _NOTES = {
-    "pulled": "containerd had to pull it before it was prepared",
     "deleted": "upstream has deleted it, so it exists only in the cluster",
     "unavailable": "upstream does not answer, so a newer version would not be noticed",
 }

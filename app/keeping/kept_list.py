@@ -1,4 +1,4 @@
-"""The source of kept goals: follows the list and this node's labels, and decides which entries fall to this node."""
+"""Follows the list and this node's labels, and decides which entries fall to this node."""
 
 import asyncio
 import logging
@@ -7,11 +7,11 @@ from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator,
 from dataclasses import replace
 from pathlib import Path
 
+from app.calls.facts import Facts
 from app.consent.access import scope_of
 from app.content.names import Name
 from app.content.reference import ImageReference
 from app.keeping.entries import ListEntry, parse_list
-from app.keeping.facts import Facts
 from app.keeping.formats import Statement, changes_of, id_of_list, older_id_of_list, ranked
 from app.keeping.goal import Goal
 from app.keeping.holdings import Holdings
@@ -73,7 +73,7 @@ class KeptList:
         self._changed = asyncio.Event()
 
     def goals(self) -> Collection[Goal]:
-        """See `GoalSource`."""
+        """The goals of this node, from memory. The keeper asks every second."""
         now = asyncio.get_running_loop().time()
         if self.entries is None or now < self._due_at:
             return self._goals.values()

@@ -14,9 +14,9 @@ from app.consent.formats import PUBLIC
 from app.consent.records import Records
 from app.content.digest import Digest
 from app.content.key import ContentKey
-from app.content.reference import FileReference, ImageReference, ModelReference, Reference
+from app.content.reference import ALL_FILES, FileReference, ImageReference, ModelReference, Reference
 from app.keeping.entries import ListEntry
-from app.keeping.formats import Holding, Statement, alias
+from app.keeping.formats import Holding, Statement, alias, id_of_goal
 from app.keeping.goal import Goal, Progress
 from app.keeping.keeper import Keeper
 from app.keeping.kept_list import KeptList
@@ -25,6 +25,7 @@ from app.observability.labels import is_shown
 from app.observability.metrics import Metrics
 from app.operations.items import CLUSTER_SECONDS, MISSING_NAMES_MAX
 from app.operations.loads import REQUESTS_PER_SECOND
+from app.preparing.preparer import Prepared, Preparer
 
 _LATE = "it has not applied this list yet"
 
@@ -33,9 +34,17 @@ class Overview:
     """The goals of this node and of the cluster."""
 
     def __init__(
-        self, keeper: Keeper, versions: KeptVersions, others: OtherNodes, records: Records, *, consent: str
+        self,
+        keeper: Keeper,
+        preparer: Preparer,
+        versions: KeptVersions,
+        others: OtherNodes,
+        records: Records,
+        *,
+        consent: str,
     ) -> None:
         self._keeper = keeper
+        self._preparer = preparer
         self._versions = versions
         self._kept = versions.list
         self._holdings = versions.list.holdings
@@ -49,7 +58,7 @@ class Overview:
 
     def own(self) -> GoalReports:
         """The goals of this node."""
-        reports = list(map(self._report, self._keeper.current()))
+        reports = [*map(self._report_prepared, self._preparer.current()), *map(self._report, self._keeper.current())]
         return GoalReports(goals=reports, faults=list(self._kept.faults.values()))
 
     async def answer(self, question: GoalQuestion) -> GoalReports:
@@ -63,7 +72,8 @@ class Overview:
     def refresh(self, metrics: Metrics) -> None:
         """Set the gauges, without a request."""
         own = self._keeper.current()
-        metrics.set_goals(Counter((one.goal.reason, one.state) for one in own))
+        states = [("kept", one.state) for one in own] + [("prepared", one.state) for one in self._preparer.current()]
+        metrics.set_goals(Counter(states))
         wanted = [entry for entry in self._kept.entries or () if entry.copies]
         missing = sum(max(0, (entry.copies or 0) - len(self._holders(entry))) for entry in wanted)
         lacking = [one for one in own if self._is_lacking(one)]
@@ -117,16 +127,14 @@ class Overview:
         reference = goal.reference
         version = _version_of(reference, held)
         size = _size_of(progress, held)
-        has_name = self._is_shown(goal)
-        why = progress.why
         return GoalReport(
             id=goal.id,
-            reason=goal.reason,
+            reason="kept",
             state=progress.state,
-            why=why if why is None or has_name else why.replace(_secret_part(reference), "…"),
-            name=str(reference) if has_name and goal.reason == "prepared" else None,
+            why=progress.why if self._is_shown(goal) else _without_name(progress.why, reference),
+            name=None,
             aliases=list(map(alias, _spellings(reference, version))),
-            is_required=goal.reason == "prepared" or self._kept.is_required(goal),
+            is_required=self._kept.is_required(goal),
             is_deleted=self._is_deleted(progress),
             is_private=held is not None and held.is_private,
             version=version,
@@ -135,6 +143,26 @@ class Overview:
             size=size,
             done=job.progress.done if job else size or 0,
             stays=self._stays(progress),
+        )
+
+    def _report_prepared(self, prepared: Prepared) -> GoalReport:
+        image = prepared.image
+        is_public = PUBLIC in self._records.get(ContentKey(str(image.digest))).grants
+        has_name = is_shown(self._consent, is_anonymous=is_public)
+        return GoalReport(
+            id=id_of_goal("prepared", image, ALL_FILES),
+            reason="prepared",
+            state=prepared.state,
+            why=prepared.why if has_name else _without_name(prepared.why, image),
+            name=str(image) if has_name else None,
+            aliases=list(map(alias, _spellings(image, str(image.digest)))),
+            is_required=True,
+            is_deleted=False,
+            is_private=False,
+            version=str(image.digest),
+            seen_at=0.0,
+            size=None,
+            done=0,
         )
 
     def _stays(self, progress: Progress) -> bool:
@@ -160,8 +188,6 @@ class Overview:
         reference = goal.reference
         held = self._holdings.get(goal.id)
         is_anonymous = not (isinstance(reference, FileReference) and "?" in reference.url)
-        if goal.reason == "prepared" and isinstance(reference, ImageReference):
-            is_anonymous = PUBLIC in self._records.get(ContentKey(str(reference.digest))).grants
         return is_shown(self._consent, is_anonymous=is_anonymous, is_private_model=held is not None and held.is_private)
 
     def _name(self, entries: Sequence[ListEntry], by_node: Mapping[str, GoalReport]) -> str | None:
@@ -209,6 +235,10 @@ def _faults(answers: Mapping[str, GoalReports]) -> list[str]:
         for fault in answer.faults:
             faults.setdefault(fault, f"{node}: {fault}")
     return list(faults.values())
+
+
+def _without_name(why: str | None, reference: Reference) -> str | None:
+    return why and why.replace(_secret_part(reference), "…")
 
 
 def _secret_part(reference: Reference) -> str:

@@ -15,7 +15,6 @@ from app.doctor.health import Health
 from app.fetching.prefetch import Prefetcher
 from app.hub.hub import Hub
 from app.keeping.overview import Overview
-from app.keeping.own_pulls import OwnPulls
 from app.observability.copies import Copies
 from app.observability.history import History
 from app.observability.metrics import Metrics
@@ -23,6 +22,7 @@ from app.observability.recent_errors import RecentErrors
 from app.observability.savings import SavingsCounter
 from app.observability.transfers import Transfers
 from app.operations.build import Operations
+from app.preparing.own_pulls import OwnPulls
 from app.routes.responses.detours import Detours
 from app.routes.responses.mirror_timeout import MirrorTimeout
 from app.routes.responses.shortcut import Shortcut

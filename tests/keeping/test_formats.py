@@ -11,13 +11,12 @@ from unittest.mock import Mock
 import pytest
 
 from app.cache.layout import Layout, read_whole, write_whole
-from app.content.digest import Digest
+from app.calls.facts import Facts
 from app.content.names import Name, Resolution
-from app.content.reference import ImageReference, Selection, parse_reference
+from app.content.reference import Selection, parse_reference
 from app.errors import UpstreamUnavailable
 from app.keeping import formats
 from app.keeping.entries import ListEntry, parse_list
-from app.keeping.facts import Facts
 from app.keeping.formats import Holding, Statement
 from app.keeping.goal import Goal, Progress
 from app.keeping.holdings import Holdings, stored_holdings
@@ -26,9 +25,8 @@ from app.keeping.kept_list import KeptList
 from tests.support.virtual_time import in_virtual_time
 
 DIGEST = f"sha256:{'a' * 64}"
-GOAL = Goal(parse_reference("reg.test/team/app:v1"), "kept")
+GOAL = Goal(parse_reference("reg.test/team/app:v1"))
 GOAL_ID = "b52ddca4ada1ef6602aa64cb4f94268f"
-MIB = 1 << 20
 
 
 class PublishedFacts(Facts):
@@ -64,27 +62,6 @@ def test_statements() -> None:
     }
 
 
-def test_keys_that_a_fact_puts_into_the_filter() -> None:
-    listener = Mock()
-    Facts("node-0", None, listener).publish("topic", [Statement.HOLDS.about("id", "version")])
-    listener.held.assert_called_once_with([f"fact:{number}:holds the goal id version" for number in "012345"])
-
-
-def test_fact_of_another_node_is_found_by_its_hashes() -> None:
-    other = Mock()
-    other.name = "node-1"
-    gossip = Mock(holders=Mock(return_value=[other]))
-    assert Facts("node-0", gossip, Mock()).nodes(Statement.GOALS) == {"node-1"}
-    assert [call.args[0] for call in gossip.holders.call_args_list] == [
-        0x1BE38B800BD8EB2F,
-        0x1C52316DE3245E9B,
-        0xCA23DA5EC34B6A40,
-        0xA86C0E55D7BDDBCB,
-        0x28FB342FB06DB752,
-        0xD69B884840B71540,
-    ]
-
-
 @in_virtual_time
 async def test_facts_about_a_held_image_that_upstream_has_deleted() -> None:
     async def fetch(_progress: Progress) -> None:
@@ -94,7 +71,7 @@ async def test_facts_about_a_held_image_that_upstream_has_deleted() -> None:
     holdings = Holdings(Mock(), {GOAL.id: Holding(DIGEST, 0.0, {DIGEST: 1}, is_deleted=True)})
     source = Mock(goals=lambda: [GOAL])
     keeper = Keeper(
-        [source], fetch, holdings, Mock(), facts, is_refused=lambda _: False, interval_seconds=60, rng=random.Random(1)
+        source, fetch, holdings, Mock(), facts, is_refused=lambda _: False, interval_seconds=60, rng=random.Random(1)
     )
     with pytest.raises(TimeoutError):
         await asyncio.wait_for(keeper.run(), 5)
@@ -128,22 +105,6 @@ async def test_facts_about_a_changed_list() -> None:
     }
 
 
-def test_facts_about_prepared_images() -> None:
-    image = ImageReference.parse(f"reg.test/team/app:v1@{DIGEST}")
-    assert formats.FOLLOWS_PULLS == "follows pulls in progress"
-    assert formats.uses(image) == "uses reg.test/team/app on linux/arm64"
-    assert formats.pulls(image) == f"pulls reg.test/team/app@{DIGEST}"
-    assert formats.has_pulled(image) == f"has pulled reg.test/team/app@{DIGEST}"
-    assert formats.knows(image) == f"knows reg.test/team/app@{DIGEST}"
-    assert formats.needs_links(image) == f"pulling {DIGEST}"
-    assert formats.has_received(Digest.parse(DIGEST), 1000) == f"has received {DIGEST} up to 1000"
-
-
-def test_steps_in_which_a_pull_is_published() -> None:
-    assert formats.steps_of(40 * MIB) == [16 * MIB, 32 * MIB, 40 * MIB]
-    assert formats.steps_of(1024 * MIB) == [*range(32 * MIB + 1, 1024 * MIB, 32 * MIB + 1), 1024 * MIB]
-
-
 @pytest.mark.parametrize(
     ("goal", "hashes"),
     [
@@ -157,7 +118,7 @@ def test_steps_in_which_a_pull_is_published() -> None:
             id="tag",
         ),
         pytest.param(
-            Goal(parse_reference("alpine"), "kept"),
+            Goal(parse_reference("alpine")),
             {
                 "id": "1e7e3b34f50628a411d284296567f8d2",
                 "subject": "ee630b3a582964e4a00efd0e3229e6a8",
@@ -166,16 +127,7 @@ def test_steps_in_which_a_pull_is_published() -> None:
             id="short name",
         ),
         pytest.param(
-            Goal(parse_reference(f"reg.test/team/app:v1@{DIGEST}"), "prepared", unpack=True),
-            {
-                "id": "f04d388a7ea32d1560aac8ac1b2a089d",
-                "subject": "999a4fc42e4a8c27972dafc5efcfce3f",
-                "alias": "4d6609dfe060a1daf678f5adfd05612c",
-            },
-            id="prepared",
-        ),
-        pytest.param(
-            Goal(parse_reference("https://files.test/a?sig=1"), "kept"),
+            Goal(parse_reference("https://files.test/a?sig=1")),
             {
                 "id": "34e07c403f2c0d1544659768357fae3f",
                 "subject": "07400872a8fe25c776754bacf878a627",
@@ -184,7 +136,7 @@ def test_steps_in_which_a_pull_is_published() -> None:
             id="file",
         ),
         pytest.param(
-            Goal(parse_reference("hf://org/model"), "kept", selection=Selection(("b", "a"), ("c",))),
+            Goal(parse_reference("hf://org/model"), selection=Selection(("b", "a"), ("c",))),
             {
                 "id": "552bb5b402927ca14f8dbdc0b28e34f8",
                 "subject": "de977cd175588af4ca3356a3da027ceb",
@@ -196,6 +148,13 @@ def test_steps_in_which_a_pull_is_published() -> None:
 )
 def test_ids_of_goals(goal: Goal, hashes: dict[str, str]) -> None:
     assert {"id": goal.id, "subject": goal.subject, "alias": formats.alias(goal.reference)} == hashes
+
+
+def test_id_of_a_prepared_image_in_reports() -> None:
+    image = parse_reference(f"reg.test/team/app:v1@{DIGEST}")
+    assert formats.id_of_goal("prepared", image, Selection()) == "f04d388a7ea32d1560aac8ac1b2a089d"
+    assert formats.subject_of(image) == "999a4fc42e4a8c27972dafc5efcfce3f"
+    assert formats.alias(image) == "4d6609dfe060a1daf678f5adfd05612c"
 
 
 def test_ranking_of_holders() -> None:
@@ -220,13 +179,13 @@ def test_every_key_of_the_list_keeps_its_meaning() -> None:
         - {model: "hf://org/model", include: "*.json", exclude: [old/], nodeSelector: {pool: gpu}}
         - {url: "https://files.test/a"}
     """)
-    model = Goal(parse_reference("hf://org/model@main"), "kept", selection=Selection(("*.json",), ("old/",)))
+    model = Goal(parse_reference("hf://org/model@main"), selection=Selection(("*.json",), ("old/",)))
     assert fault is None
     assert entries == (
         ListEntry(GOAL),
-        ListEntry(Goal(GOAL.reference, "kept", unpack=True), (("disk", ("ssd",)), ("pool", ("gpu", "cpu"))), copies=2),
+        ListEntry(Goal(GOAL.reference, unpack=True), (("disk", ("ssd",)), ("pool", ("gpu", "cpu"))), copies=2),
         ListEntry(model, (("pool", ("gpu",)),)),
-        ListEntry(Goal(parse_reference("https://files.test/a"), "kept")),
+        ListEntry(Goal(parse_reference("https://files.test/a"))),
     )
     assert [entry.id for entry in entries] == [
         "4b2a89fd78c1ff1cdbdf511ad5b6f2a8",

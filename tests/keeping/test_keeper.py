@@ -23,7 +23,7 @@ async def test_download_that_found_no_room_is_not_repeated_at_once(error: type[E
     (entry,), _ = parse_list(b"keep: [{url: 'https://files.test/a'}]")
     source, unused, clock = MagicMock(goals=lambda: [entry.goal]), MagicMock(), asyncio.get_running_loop().time
     keeper = Keeper(
-        [source],
+        source,
         fetch,
         unused,
         unused,

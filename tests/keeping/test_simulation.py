@@ -11,10 +11,10 @@ from typing import Any, cast
 import pytest
 
 from app.calls.documents import GoalQuestion
+from app.calls.facts import SETTLE_SECONDS
 from app.concurrency.tasks import Tasks
 from app.errors import ContentError
 from app.keeping.entries import ListEntry, parse_list
-from app.keeping.facts import SETTLE_SECONDS
 from app.keeping.formats import Holding
 from app.keeping.goal import Goal, Progress
 from app.keeping.keeper import Keeper
@@ -121,7 +121,7 @@ class Cluster:
         kept.set_entries(self.entries)
         self.lists.append(kept)
         keeper = Keeper(
-            [kept],
+            kept,
             node.fetch,
             node,
             node,

@@ -32,7 +32,7 @@ def only_on(name: str, repository: Repository) -> dict[str, object]:
 def name_placed_on(node: str) -> str:
     """A repository whose image the nodes place on this one of them."""
     names = (f"once-{number}" for number in range(100))
-    goal_ids = {name: Goal(parse_reference(f"reg.test/{name}:1"), "kept").id for name in names}
+    goal_ids = {name: Goal(parse_reference(f"reg.test/{name}:1")).id for name in names}
     return next(name for name, goal_id in goal_ids.items() if ranked(goal_id, frozenset(NAMES))[0] == node)
 
 

@@ -304,7 +304,7 @@ def replaced_surroundings() -> Iterator[None]:
         "app.upstream.source.ControlClient": _RegistryClient,
         "app.upstream.source.ByteConnections": _RegistryClient,
         "app.containerd.store.content_store.ContainerdApi": lambda *_: PROCESS.get().machine.containerd,
-        "app.keeping.unpacking.Snapshots": lambda *_: PROCESS.get().machine.containerd,
+        "app.preparing.unpacking.Snapshots": lambda *_: PROCESS.get().machine.containerd,
         "app.cache.layout.Layout.disk": lambda _layout: PROCESS.get().machine.measured_disk(),
         "app.content.manifest_document.Platform.here": lambda: Platform("linux", PROCESS.get().machine.architecture),
         "pathlib.Path.write_text": _unless_full(Path.write_text),

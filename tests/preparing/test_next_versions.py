@@ -13,7 +13,7 @@ from app.content.digest import Digest
 from app.content.names import Name
 from app.content.reference import ImageReference
 from app.errors import SourceUnavailable
-from app.keeping.next_versions import GOSSIP_SECONDS, NEW_SECONDS, PREPARED_MAX, WANTED_SECONDS, NextVersions
+from app.preparing.next_versions import GOSSIP_SECONDS, NEW_SECONDS, PREPARED_MAX, WANTED_SECONDS, NextVersions
 from tests.operations.other_nodes import FakeOtherNodes
 from tests.support.virtual_time import in_virtual_time
 
@@ -72,7 +72,8 @@ class Node(FakeOtherNodes):
 
     @property
     def wanted(self) -> list[object]:
-        return [goal.reference for goal in self.versions.goals()]
+        self.versions.reconcile()
+        return list(self.versions.wanted())
 
 
 def cluster_of(count: int) -> list[Node]:
@@ -84,11 +85,11 @@ def cluster_of(count: int) -> list[Node]:
 
 
 async def run_for(cluster: list[Node], seconds: int) -> None:
-    """Let time pass, in which the keepers ask for their goals."""
+    """Let time pass, in which the nodes reconcile every second."""
     for _ in range(seconds):
         await asyncio.sleep(1)
         for node in cluster:
-            node.versions.goals()
+            node.versions.reconcile()
 
 
 @in_virtual_time

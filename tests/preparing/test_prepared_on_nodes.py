@@ -9,7 +9,7 @@ import grpc
 import pytest
 
 from app.content.digest import Digest
-from app.keeping.formats import STEP_BYTES_MIN
+from app.preparing.formats import STEP_BYTES_MIN
 from tests.containerd.daemon import Containerd
 from tests.containerd.fleet import REGISTRY_NAME, Fleet, Machine, running_fleet
 from tests.containerd.holding_proxy import HoldingProxy, holding_proxy

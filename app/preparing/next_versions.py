@@ -13,20 +13,19 @@ import asyncio
 import logging
 import random
 import time
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from fnmatch import fnmatchcase
 
 from app.calls.documents import PulledImage
+from app.calls.facts import Facts
 from app.calls.nodes import OtherNodes
 from app.calls.table import PULLED, PULLING
 from app.concurrency.tasks import Tasks
 from app.containerd.store.inventory import Change, HeldImage, ImageName
 from app.content.names import Name
 from app.content.reference import ImageReference
-from app.keeping.facts import Facts
-from app.keeping.formats import FOLLOWS_PULLS, has_pulled, knows, pulls, uses
-from app.keeping.goal import Goal
+from app.preparing.formats import FOLLOWS_PULLS, has_pulled, knows, pulls, uses
 
 log = logging.getLogger(__name__)
 
@@ -54,13 +53,14 @@ class _Version:
     """An image that this node has heard of.
 
     Attributes:
+        image: with its tag, if that is known.
         until: when it is given up.
         is_pulled: whether this node's containerd has it.
         is_tentative: whether no node's containerd has it yet.
         is_own: whether this node was already pulling it, and so does not follow another.
     """
 
-    goal: Goal
+    image: ImageReference
     until: float
     is_pulled: bool
     is_tentative: bool
@@ -68,7 +68,7 @@ class _Version:
 
 
 class NextVersions:
-    """A `GoalSource`. `changed` must receive the changes of containerd's content.
+    """The images to prepare. `changed` must receive the changes of containerd's content.
 
     Args:
         patterns: `--prepare`.
@@ -99,11 +99,14 @@ class NextVersions:
         self._pulling: set[ImageReference] = set()
         self._versions: dict[ImageReference, _Version] = {}  # By the reference without a tag, the oldest first.
 
-    def goals(self) -> Collection[Goal]:
-        """See `GoalSource`. An image stays a goal after its pull, so that lists count this node as ready."""
+    def wanted(self) -> list[ImageReference]:
+        """The images to prepare. One stays after its pull, so that lists count this node as ready."""
+        return [version.image for version in self._versions.values() if not (version.is_tentative and version.is_own)]
+
+    def reconcile(self) -> None:
+        """Apply the passing of time, and what other nodes say about their pulls. Call it every second."""
         if any(version.is_tentative or version.until <= self._clock() for version in self._versions.values()):
             self._update()
-        return [version.goal for version in self._versions.values() if not (version.is_tentative and version.is_own)]
 
     def is_pulled(self, image: ImageReference) -> bool:
         """Whether containerd has an image of a chosen repository."""
@@ -183,7 +186,7 @@ class NextVersions:
         untagged = replace(image, tag=None)
         if untagged not in self._versions:
             self._versions[untagged] = _Version(
-                Goal(image, "prepared", unpack=True),
+                image,
                 until=self._clock() + GOSSIP_SECONDS,
                 is_pulled=self.is_pulled(image),
                 is_tentative=True,
@@ -205,7 +208,7 @@ class NextVersions:
         elif self._facts.nodes(pulls(image)):
             version.until = self._clock() + WITHDRAWN_SECONDS
         elif version.until <= self._clock():
-            log.info("%s (prepared): given up, because its pull has failed or was cancelled", version.goal.reference)
+            log.info("%s (prepared): given up, because its pull has failed or was cancelled", version.image)
 
     def _update(self) -> None:
         """Give up what has expired, exceeds the limit, or was pulled and removed again; and publish the rest."""

@@ -6,7 +6,7 @@ import math
 import pytest
 
 from app.errors import Unobtainable
-from app.keeping.turns import YIELD_SECONDS_MAX, Turns
+from app.preparing.turns import YIELD_SECONDS_MAX, Turns
 from tests.support.virtual_time import in_virtual_time
 
 NEVER = (0.0, 0.0)

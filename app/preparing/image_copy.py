@@ -11,6 +11,7 @@ from contextlib import aclosing
 from dataclasses import dataclass, replace
 
 from app.cache.open_file import Slice
+from app.calls.facts import Facts
 from app.consent.access import Access
 from app.content.byte_range import ByteRange
 from app.content.digest import Digest
@@ -18,9 +19,8 @@ from app.content.location import BlobInRegistry, ManifestInRegistry
 from app.content.manifest_document import BlobDescriptor
 from app.content.reference import ImageReference
 from app.errors import ContentUnknown, DigestMismatch, PeerdError, Unobtainable
-from app.keeping.facts import Facts
-from app.keeping.formats import has_received, steps_of
-from app.keeping.goal import Unsuitable
+from app.preparing.formats import has_received, steps_of
+from app.preparing.layers import Unsuitable
 from app.reading.manifests import FoundManifest
 
 POLL_SECONDS = 0.1

@@ -8,8 +8,7 @@ import pytest
 from app.cache.room import Disk
 from app.content.digest import Digest
 from app.content.manifest_document import BlobDescriptor, Platform
-from app.keeping.goal import Unsuitable
-from app.keeping.layers import layers_of, room_for_snapshots
+from app.preparing.layers import Unsuitable, layers_of, room_for_snapshots
 from app.settings.values import Reserve
 from tests.support.oci import LAYER
 

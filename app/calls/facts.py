@@ -8,8 +8,10 @@ from collections.abc import Iterable
 from functools import lru_cache
 
 from app.cache.advertised import HeldListener
-from app.keeping.formats import filter_keys
 from peerd_gossip import Gossip, MemberState, key_hash
+
+KEYS_PER_FACT = 6
+"""With `filter_keys`, this is protocol (docs/design.md, Formats)."""
 
 HASHED_FACTS_MAX = 4096
 """The same statements are looked up every second."""
@@ -24,6 +26,11 @@ FILTERS_SECONDS_MAX = 60.0
 """How long it waits for the filters of all members."""
 
 
+def filter_keys(fact: str) -> list[str]:
+    """The keys that stand for a fact."""
+    return [f"fact:{number}:{fact}" for number in range(KEYS_PER_FACT)]
+
+
 class Facts:
     """The statements of all live nodes. `me` is the name of this one; `gossip` is None if it runs alone."""
 
@@ -34,12 +41,12 @@ class Facts:
         self._own: dict[str, frozenset[str]] = {}
 
     def publish(self, topic: str, facts: Iterable[str]) -> None:
-        """Replace this node's statements about a topic."""
+        """Replace this node's statements about a topic. One that another topic has too is not withdrawn."""
         before = self._own.get(topic, frozenset())
         self._own[topic] = frozenset(facts)
         if self._own[topic] == before:
             return
-        self._listener.gone([key for fact in before - self._own[topic] for key in filter_keys(fact)])
+        self._listener.gone([key for fact in before.difference(*self._own.values()) for key in filter_keys(fact)])
         self._listener.held([key for fact in self._own[topic] - before for key in filter_keys(fact)])
 
     def nodes(self, fact: str) -> frozenset[str]:

@@ -20,6 +20,7 @@ from app.cache.advertised import NO_LISTENER
 from app.cache.chunk_cache import ChunkCache
 from app.cache.open_file import OpenFile, Slice
 from app.calls.documents import GoalReason
+from app.calls.facts import Facts
 from app.concurrency.tasks import Tasks
 from app.concurrency.threads import Threads
 from app.containerd.store.snapshots import Snapshots
@@ -28,12 +29,11 @@ from app.content.key import ContentKey
 from app.content.reference import ImageReference
 from app.content.source import Content, SourceKind, Stat
 from app.errors import ContentUnknown, PeerdError, Unobtainable
-from app.keeping import formats, turns, unpacking
-from app.keeping.facts import Facts
-from app.keeping.formats import has_received
-from app.keeping.goal import Goal, Unsuitable
-from app.keeping.image_copy import Copies
-from app.keeping.unpacking import Unpacker
+from app.preparing import formats, turns, unpacking
+from app.preparing.formats import has_received
+from app.preparing.image_copy import Copies
+from app.preparing.layers import Unsuitable
+from app.preparing.unpacking import Owner, Unpacker
 from app.reading.library import Found
 from app.settings import load_settings
 from tests.containerd.daemon import Containerd
@@ -57,10 +57,10 @@ class Images:
         self.incomplete: set[Any] = set()
         self.has_clients = False
 
-    def add(self, image: OciImage, reason: GoalReason = "prepared") -> tuple[Goal, ImageReference]:
+    def add(self, image: OciImage, reason: GoalReason = "prepared") -> tuple[Owner, ImageReference]:
         self.blobs |= image.blobs
         reference = ImageReference("registry.test", "app", None, image.target)
-        return Goal(reference, reason, unpack=True), reference
+        return Owner(str(reference), is_kept=reason == "kept"), reference
 
     async def find_manifest_copy(self, location: Any) -> Any:
         return SimpleNamespace(data=self.blobs[location.reference], media_type="")
@@ -169,7 +169,7 @@ async def test_leases_are_renewed_until_the_goal_or_the_node_ends(
         await node.unpacker.unpack(goal, second)  # The tag has moved.
         await until(lambda: snapshots(containerd) == 3)
         assert (node.unpacker.holds(goal, first), node.unpacker.holds(goal, second)) == (False, True)
-        await node.unpacker.release(goal)
+        node.unpacker.release(goal)
         await until(lambda: not snapshots(containerd))
         await node.unpacker.unpack(goal, first)
     assert snapshots(containerd) == 2

@@ -14,6 +14,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field, replace
 
 from app.cache.entry import Entry
+from app.calls.facts import Facts
 from app.concurrency.tasks import Tasks
 from app.containerd.store.api import ContainerdUnavailable
 from app.containerd.store.snapshots import Snapshots
@@ -21,9 +22,8 @@ from app.content.digest import Digest
 from app.content.location import BlobInRegistry, ManifestInRegistry
 from app.content.reference import ImageReference
 from app.fetching.in_order import next_in_order
-from app.keeping.facts import Facts
-from app.keeping.formats import has_received, steps_of
-from app.keeping.next_versions import NextVersions
+from app.preparing.formats import has_received, steps_of
+from app.preparing.next_versions import NextVersions
 
 log = logging.getLogger(__name__)
 

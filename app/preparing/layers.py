@@ -8,7 +8,7 @@ from app.containerd.store.snapshots import Layer
 from app.content.digest import Digest
 from app.content.json_text import DigestText, parsed, validated
 from app.content.manifest_document import BlobDescriptor, Platform
-from app.keeping.goal import Unsuitable
+from app.errors import PeerdError
 from app.settings.values import Reserve
 
 EXPANSION = 3
@@ -27,6 +27,10 @@ _LAYER_TYPES = frozenset(
         "application/vnd.docker.image.rootfs.diff.tar.zstd",
     }
 )
+
+
+class Unsuitable(PeerdError):
+    """An image can never be unpacked on this node, for example with a lazy snapshotter. It is skipped, not retried."""
 
 
 @dataclass(frozen=True, slots=True)

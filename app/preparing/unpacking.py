@@ -26,11 +26,10 @@ from app.content.image_walk import ImageWalk
 from app.content.manifest_document import DOCUMENT_SIZE_MAX, BlobDescriptor, NotAnImage, Platform, children
 from app.content.reference import ImageReference
 from app.errors import DigestMismatch, Unobtainable
-from app.keeping.formats import needs_links
-from app.keeping.goal import Goal, Unsuitable
-from app.keeping.image_copy import Copies, ImageCopy
-from app.keeping.layers import layers_of, needed_bytes, room_for_snapshots
-from app.keeping.turns import Turns
+from app.preparing.formats import needs_links
+from app.preparing.image_copy import Copies, ImageCopy
+from app.preparing.layers import Unsuitable, layers_of, needed_bytes, room_for_snapshots
+from app.preparing.turns import Turns
 from app.settings import Settings
 
 log = logging.getLogger(__name__)
@@ -42,7 +41,18 @@ WORK_SECONDS = 3600.0
 """The lease of the layers in progress, which cannot be renewed."""
 
 INHERITED_SECONDS = 120.0
-"""How long the leases of an earlier incarnation stay, so that goals that still exist find their snapshots."""
+"""How long the leases of an earlier incarnation stay, so that kept images find their snapshots."""
+
+
+@dataclass(frozen=True, slots=True)
+class Owner:
+    """For whom an image is unpacked: a kept goal with this ID, or the prepared image of this name.
+
+    An owner has one image at a time. The previous one stays until the next is complete.
+    """
+
+    name: str
+    is_kept: bool
 
 
 class _DiskShort(Unobtainable):
@@ -52,7 +62,7 @@ class _DiskShort(Unobtainable):
 
 @dataclass(slots=True, eq=False)
 class _Plan:
-    """What one goal's image consists of, and what attempts have shown about its size.
+    """What one owner's image consists of, and what attempts have shown about its size.
 
     Attributes:
         needs_bytes: the spare space below which another attempt would end as the last one did.
@@ -65,9 +75,9 @@ class _Plan:
 
 @dataclass(slots=True, eq=False)
 class _Holding:
-    """The lease of one goal's image."""
+    """The lease of one owner's image."""
 
-    goal: Goal
+    owner: Owner
     plan: _Plan
     lease: str
     renew_at: float
@@ -88,8 +98,6 @@ class _Holding:
 
 class Unpacker:
     """Works on one image at a time, which always has a digest. `run` must be started first.
-
-    `unpack` may be cancelled. It raises Unsuitable, or another PeerdError if a later attempt may work.
 
     Args:
         settings: name containerd, and may raise the reserve.
@@ -119,26 +127,26 @@ class Unpacker:
         self._on_written = on_written
         self._connect = partial(Snapshots, settings.containerd_socket, settings.containerd_namespace)
         self._folder = settings.containerd_content_dir
-        self._plans: dict[Goal, _Plan] = {}
+        self._plans: dict[Owner, _Plan] = {}
         self._holdings: list[_Holding] = []
         self._stopped: _Holding | None = None  # Given up for lack of space, until that space is free again.
         self._obsolete: dict[str, float] = {}  # Leases, and from when they may be deleted.
         self._has_leases = asyncio.Event()
         self._one_at_a_time = asyncio.Lock()
 
-    def holds(self, goal: Goal, image: ImageReference) -> bool:
-        """Whether a pull of the image would have nothing to unpack. From memory: the keeper asks every second."""
-        return self._is_taken_over(goal, image) or any(
-            one.is_complete and (one.goal, one.plan.image) == (goal, image) for one in self._holdings
+    def holds(self, owner: Owner, image: ImageReference) -> bool:
+        """Whether a pull of the image would have nothing to unpack. From memory: it is asked every second."""
+        return self._is_taken_over(owner, image) or any(
+            one.is_complete and (one.owner, one.plan.image) == (owner, image) for one in self._holdings
         )
 
-    async def release(self, goal: Goal) -> None:
-        """See `Unpacker`."""
-        self._plans.pop(goal, None)
-        self._give_up(lambda one: one.goal == goal)
+    def release(self, owner: Owner) -> None:
+        """Give up the snapshots of an owner, for which no `unpack` may be in progress."""
+        self._plans.pop(owner, None)
+        self._give_up(lambda one: one.owner == owner)
 
-    async def unpack(self, goal: Goal, image: ImageReference) -> bool:
-        """See `Unpacker`."""
+    async def unpack(self, owner: Owner, image: ImageReference) -> None:
+        """Make `holds` true. It may be cancelled. Raises Unsuitable, or another PeerdError if a retry may work."""
         pulled_by = needs_links(image)
 
         def publish(is_pulling: bool) -> None:
@@ -153,9 +161,9 @@ class Unpacker:
                 lambda: self._has_clients() or bool(self._facts.nodes(pulled_by) - {self._facts.me}),
             )
             try:
-                await turns.wait(downloads=goal.reason == "prepared")
-                if not self._is_taken_over(goal, image):
-                    await self._unpack(containerd, turns, goal, image)
+                await turns.wait(downloads=not owner.is_kept)
+                if not self._is_taken_over(owner, image):
+                    await self._unpack(containerd, turns, owner, image)
             except (NotAnImage, DigestMismatch) as error:
                 raise Unsuitable(str(error)) from error
             except OSError as error:
@@ -163,20 +171,19 @@ class Unpacker:
             finally:
                 turns.publish(False)
                 self._give_up(lambda one: not one.is_complete)
-        return not self._is_taken_over(goal, image)
 
-    async def _unpack(self, containerd: Snapshots, turns: Turns, goal: Goal, image: ImageReference) -> None:
+    async def _unpack(self, containerd: Snapshots, turns: Turns, owner: Owner, image: ImageReference) -> None:
         copy = ImageCopy(self._copies, image)
-        if (plan := self._plans.get(goal)) is None or plan.image != image:
+        if (plan := self._plans.get(owner)) is None or plan.image != image:
             plan = await _plan_of(copy, image)
-            self._plans[goal] = plan
+            self._plans[owner] = plan
         is_being_deleted = self._stopped is not None and self._stopped.plan is plan
         await self._missing(containerd, plan, plan.needs_bytes)  # Without room, a lease would only be deleted again.
         if is_being_deleted:
             raise _DiskShort
         spare = (await self._room()).spare
         lease = await containerd.lease(self._settings.node_name, LEASE_SECONDS, plan.layers)
-        holding = _Holding(goal, plan, lease, time.monotonic() + RENEW_SECONDS, spare)
+        holding = _Holding(owner, plan, lease, time.monotonic() + RENEW_SECONDS, spare)
         self._holdings.append(holding)
         self._has_leases.set()
 
@@ -185,7 +192,7 @@ class Unpacker:
             return await containerd.is_pulling()
 
         download = partial(turns.run, partial(self._download, containerd, copy, plan), downloads=True)
-        extract = partial(turns.run, partial(self._extract, containerd, copy, goal, plan), downloads=False)
+        extract = partial(turns.run, partial(self._extract, containerd, copy, owner, plan), downloads=False)
         turns.is_pulling = is_pulling
         try:
             if copy.is_following:
@@ -200,18 +207,18 @@ class Unpacker:
             raise
         holding.is_complete = True
         plan.needs_bytes = 0
-        self._give_up(lambda one: one.goal == goal and one is not holding)
+        self._give_up(lambda one: one.owner == owner and one is not holding)
 
     async def _download(self, containerd: Snapshots, copy: ImageCopy, plan: _Plan) -> None:
         for layer in plan.layers[await containerd.unpacked(plan.layers) :]:
             await copy.download(layer.blob)
         copy.end_downloads()
 
-    async def _extract(self, containerd: Snapshots, copy: ImageCopy, goal: Goal, plan: _Plan) -> None:
+    async def _extract(self, containerd: Snapshots, copy: ImageCopy, owner: Owner, plan: _Plan) -> None:
         """As a pull does, store each layer while it arrives, and unpack it while the next ones are stored."""
         layers = await self._missing(containerd, plan)
         # Kept images are in no hurry. A prepared one would fall behind the first pull by each additional flush.
-        flushes = goal.reason == "kept" or await asyncio.to_thread(_pulls_flush, self._settings)
+        flushes = owner.is_kept or await asyncio.to_thread(_pulls_flush, self._settings)
         stored = asyncio.Semaphore(0)
         work = await containerd.lease(self._settings.node_name, WORK_SECONDS)
 
@@ -297,7 +304,7 @@ class Unpacker:
                 await asyncio.sleep(1.0)
 
     async def _tend(self, containerd: Snapshots) -> None:
-        self._give_up(lambda one: one.is_complete and self._is_taken_over(one.goal, one.plan.image))
+        self._give_up(lambda one: one.is_complete and self._is_taken_over(one.owner, one.plan.image))
         room = await self._room()
         now = time.monotonic()
         is_short = room.spare < 0
@@ -321,7 +328,7 @@ class Unpacker:
         """Prepared images before kept ones, and the latest first. None while one still grows: that stops by itself."""
         if not all(one.is_complete for one in self._holdings):
             return None
-        return max(reversed(self._holdings), key=lambda one: one.goal.reason == "prepared", default=None)
+        return max(reversed(self._holdings), key=lambda one: not one.owner.is_kept, default=None)
 
     def _next_to_renew(self, now: float) -> _Holding | None:
         return next((one for one in self._holdings if one.renew_at <= now), None)
@@ -339,9 +346,9 @@ class Unpacker:
         if holding.is_complete and await containerd.unpacked(holding.plan.layers) < len(holding.plan.layers):
             self._give_up(lambda one: one is holding)  # The lease had expired, or was deleted.
 
-    def _is_taken_over(self, goal: Goal, image: ImageReference) -> bool:
+    def _is_taken_over(self, owner: Owner, image: ImageReference) -> bool:
         """Whether the pull that an image was prepared for has happened."""
-        return goal.reason == "prepared" and self._is_pulled(image)
+        return not owner.is_kept and self._is_pulled(image)
 
     def _stop(self, holding: _Holding) -> None:
         log.warning("containerd's disk fell to its reserve: the snapshots of an image are deleted")

@@ -1,0 +1,90 @@
+"""Builds what prepares images."""
+
+import random
+from collections.abc import Callable
+from functools import partial
+
+from app.cache import advertised
+from app.cache.chunk_cache import ChunkCache
+from app.calls.documents import PulledImage
+from app.calls.facts import Facts
+from app.calls.nodes import OtherNodes
+from app.calls.table import PULLED, PULLING
+from app.concurrency.tasks import Tasks
+from app.consent.access import Access
+from app.containerd.store import ContainerdStore
+from app.containerd.store.snapshots import Snapshots
+from app.content.digest import Digest
+from app.content.key import ContentKey
+from app.content.manifest_document import BlobDescriptor
+from app.content.reference import ImageReference
+from app.preparing.image_copy import Copies
+from app.preparing.next_versions import NextVersions
+from app.preparing.own_pulls import OwnPulls
+from app.preparing.preparer import Preparer
+from app.preparing.unpacking import Unpacker
+from app.settings import Settings
+
+SLOW_INTERVALS = 5
+"""The longest pause after failures, in units of `--keep-interval`."""
+
+
+class Preparing:
+    """It must be built before `store` runs. See `Unpacker` for `has_clients` and `on_written`."""
+
+    def __init__(
+        self,
+        settings: Settings,
+        cache: ChunkCache,
+        store: ContainerdStore,
+        facts: Facts,
+        others: OtherNodes,
+        access: Access,
+        *,
+        has_clients: Callable[[], bool],
+        on_written: Callable[[BlobDescriptor], None],
+        tasks: Tasks,
+        rng: random.Random,
+    ) -> None:
+        self._is_enabled = bool(settings.prepare)
+        versions = NextVersions(settings.prepare, store.images, facts, others, tasks=tasks)
+        store.follow(versions.changed)
+        self.own_pulls = OwnPulls(
+            versions,
+            facts,
+            partial(Snapshots, settings.containerd_socket, settings.containerd_namespace),
+            # With that consent, nodes have no records to show that a blob in a cache is a part of a repository.
+            is_followed=lambda name: settings.consent != "upstream" and store.rule.allows(name),
+            tasks=tasks,
+        )
+
+        def is_complete(digest: Digest) -> bool:
+            key = ContentKey.of_digest(digest)
+            entry = cache.get(key)
+            return (entry is not None and entry.whole) or others.is_announced(advertised.whole(key))
+
+        self.unpacker = Unpacker(
+            settings,
+            cache,
+            Copies(access, facts, is_complete, versions.is_being_pulled),
+            is_pulled=versions.is_pulled,
+            has_clients=has_clients,
+            on_written=on_written,
+        )
+        pause_seconds_max = settings.keep_interval * SLOW_INTERVALS
+        self.preparer = Preparer(versions, self.unpacker, facts, pause_seconds_max=pause_seconds_max, rng=rng)
+
+        def receive(notice: PulledImage, *, is_tentative: bool) -> None:
+            versions.receive(ImageReference.parse(notice.image), is_tentative=is_tentative)
+            self.preparer.wake()
+
+        self.routes = [
+            PULLING.served_by(partial(receive, is_tentative=True)),
+            PULLED.served_by(partial(receive, is_tentative=False)),
+        ]
+
+    def start(self, tasks: Tasks) -> None:
+        """Prepare images and tend their leases until `tasks` end."""
+        tasks.create_task(self.unpacker.run(), name="leases of snapshots")
+        if self._is_enabled:
+            tasks.keep_running(self.preparer.run, name="prepared images")
