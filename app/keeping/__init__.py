@@ -1,6 +1,89 @@
-"""Content that a node should keep, whether or not a client asks for it.
+"""Keeps the images, models and files of the operator's list in the cluster, so that pulls work without upstream.
 
-The `keeper` downloads what the list wants, has containerd unpack it if the entry says so, and records why a goal is not
-reached. `releases` gives copies up. `rules` has the promises that all this must keep, and `formats` what is stored or
-sent. docs/keeping.md is the manual.
+This package decides which nodes have the bytes, and which version. `app.consent` decides who may read them.
+docs/keeping.md is the manual.
+
+Theory of operation
+===================
+
+There are four things:
+
+    entry      a line of the list: some content, a selector for nodes, and perhaps a number of `copies`.
+    goal       the content of an entry, on a node that should have it. Its tag or branch is followed.
+    holding    the last version of a goal that was complete on this node, which is then a *holder*. The cache never
+               evicts it, and it outlasts a restart. A node has at most one for each goal.
+    fact       what a node says about itself in gossip, such as "I hold this goal in this version".
+
+and four rules:
+
+1. There is no leader. Each node computes its own goals from its list and the others' facts, every second.
+2. A version is given up only when the next one is complete. The exception is lack of room: see below.
+3. The last copy of listed content is never given up, unless upstream has just shown that it has all of it. Gossip may
+   be outdated, so a holder first asks another one whether it has the same version and platform, and will stay.
+4. A goal is *ready* if a pull would work without upstream: the copy is whole, this process has hashed it, it is
+   unpacked if the entry says so, and some client may read it.
+
+Which nodes
+-----------
+
+Without `copies`, all nodes that match the selector. Otherwise the first of them, ranked by a hash for each goal.
+
+    event                      what happens
+    ------------------------   -------------------------------------------------------------------------------------
+    a holder disappears        It keeps its place for `--keep-grace`, a minute, so that a restart moves nothing. Then
+                               the next node fetches a copy. It does so at once if a remaining holder says that the
+                               goal is *irreplaceable*: its last answer from upstream was not `Named`.
+    a chosen node fails        It keeps trying, but does not count, so the next node is chosen too.
+    a node joins and is first  It fetches a copy. Only then is that of the last holder *spare*, and given up by rule 3.
+    no node matches any more   The copies are spare, but by rule 3 one remains.
+
+One attempt
+-----------
+
+A node makes an attempt for each goal every `--keep-interval`, a minute, and at once if a ready goal has lost something.
+A failed one is repeated after 2 s, and then less and less often. First it asks upstream. The `rules.Answer` is one of:
+
+    Named         upstream names a version. That is the one to keep.
+    Unreachable   an outage. The newest version that any holder has is the one to keep; a model stays as it is.
+    Deleted       404 for an image or one of its parts. As Unreachable, but asked only at every fifth interval.
+    Refused       401 or 403; 404 for a model or a file, or for a private image on a node without a credential.
+
+Then it looks at its copy of that version (`rules.Copy`), and takes the `rules.next_step`:
+
+    copy        Named      Unreachable       Deleted           Refused
+    ---------   --------   ---------------   ---------------   --------
+    MISSING     DOWNLOAD   COPY_FROM_PEERS   COPY_FROM_PEERS   DOWNLOAD
+    DAMAGED     DOWNLOAD   COPY_FROM_PEERS   COPY_FROM_PEERS   DOWNLOAD
+    UNCHECKED   VERIFY     VERIFY            VERIFY            NOTHING
+    DOUBTFUL    VERIFY     NOTHING           NOTHING           NOTHING
+    SOUND       NOTHING    NOTHING           NOTHING           NOTHING
+
+A copy is UNCHECKED after a start, and DOUBTFUL after a failure, an outage or a refusal. A DOWNLOAD uses peers too, but
+needs upstream's consent. The goal is then *ready* by rule 4, or else *failed*; after Refused it is always failed. No
+answer and no failure ever ends a holding.
+
+When a holding ends
+-------------------
+
+Its bytes then become ordinary cached content, which may be evicted.
+
+    cause                        when it ends
+    --------------------------   -----------------------------------------------------------------------------------
+    its tag has moved            When the new version is complete here. If both do not fit, before that download, but
+                                 only if upstream has just shown all of the new one. If the download then fails, the old
+                                 version returns, unless some of it was evicted.
+    its entry has left the list  When each remaining entry of its repository has a holder, so a typo loses nothing.
+                                 Never while the list is unreadable or has an invalid entry.
+    it is spare                  When another holder has confirmed its copy.
+    the disk is short            At once if upstream has all of it. In an outage, only if another holder confirms its
+                                 copy. Never if upstream has deleted it or refuses this node.
+
+The modules
+-----------
+
+    the list       `entries` parses it, `following` reads it, `kept_list` makes goals of it, and `placement` ranks nodes
+    attempts       `keeper` is the loop, and `fetcher` one attempt; `kinds` has images, models and files
+    copies         `holdings` protects them, and `releases` gives them up
+    other nodes    `versions` asks holders, and `parts` upstream on their behalf; `overview` reports
+    no I/O         `rules` has the decisions, `goal` the state, and `formats` what is stored or sent
 """

@@ -11,9 +11,12 @@ from app.calls.table import GOALS
 from app.concurrency.tasks import Tasks
 from app.consent.build import Consent
 from app.keeping.fetcher import Fetcher
+from app.keeping.following import ReadLabels, follow_file, follow_labels
 from app.keeping.holdings import Holdings
 from app.keeping.keeper import Keeper
-from app.keeping.kept_list import KeptList, ReadLabels
+from app.keeping.kept_list import KeptList
+from app.keeping.kinds import Tools
+from app.keeping.kinds.image import follow_passwords
 from app.keeping.overview import Overview
 from app.keeping.releases import Releases
 from app.keeping.versions import KeptVersions
@@ -22,6 +25,7 @@ from app.preparing.build import Preparing
 from app.reading.build import Core
 from app.settings import Settings
 from app.upstream import UpstreamSource
+from app.upstream.auth.credentials import CredentialFile
 
 
 class Keeping:
@@ -57,33 +61,26 @@ class Keeping:
         """Pursue this node's goals until `tasks` end."""
         settings = self._settings
         kept = self.versions.list
-        access = consent.own_access
-        fetcher = Fetcher(settings, puller, self.versions, access, self._upstream)
+        credentials = CredentialFile(settings.registry_auth)
+        tools = Tools(puller, self.versions, consent.own_access, self._upstream, credentials, settings.pull_through)
+        fetcher = Fetcher(tools)
+        interval = settings.keep_interval
+        keeper = Keeper(
+            kept, fetcher.fetch, preparing.unpacker, is_refused=fetcher.is_refused, interval_seconds=interval, rng=rng
+        )
         if settings.keep_file is None:
             kept.holdings.give_up(set(kept.holdings))
         else:
             if read_labels is not None:
-                tasks.create_task(kept.follow_labels(read_labels), name="labels of the node")
-            tasks.keep_running(partial(kept.follow_file, settings.keep_file), name="list of kept content")
+                labels = partial(follow_labels, kept, read_labels, dict(settings.node_label))
+                tasks.keep_running(labels, name="labels of the node")
+            tasks.keep_running(partial(follow_file, kept, settings.keep_file), name="list of kept content")
             tasks.keep_running(kept.holdings.hash_regularly, name="hashing kept content")
             if settings.registry_auth is not None:
-                follow_passwords = partial(fetcher.follow_passwords, settings.keep_interval)
-                tasks.keep_running(follow_passwords, name="passwords of the node")
-            releases = Releases(self.versions, fetcher.is_at_upstream, interval_seconds=settings.keep_interval, rng=rng)
+                tasks.keep_running(partial(follow_passwords, tools, interval), name="passwords of the node")
+            releases = Releases(self.versions, fetcher.is_at_upstream, interval_seconds=interval, rng=rng)
             tasks.keep_running(releases.run, name="releases of kept content")
-
-        keeper = Keeper(
-            kept,
-            fetcher.fetch,
-            kept.holdings,
-            preparing.unpacker,
-            kept.facts,
-            is_refused=fetcher.is_refused,
-            interval_seconds=settings.keep_interval,
-            rng=rng,
-        )
-        if settings.keep_file is not None:
-            tasks.create_task(keeper.run(), name="goals")
+            tasks.keep_running(keeper.run, name="kept goals")
         overview = Overview(
             keeper, preparing.preparer, self.versions, self._others, consent.records, consent=settings.consent
         )

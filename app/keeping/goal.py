@@ -1,12 +1,12 @@
 """What a node should keep, and how far it is with that."""
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import cached_property
-from typing import Literal
 
 from app.calls.documents import GoalState
 from app.content.reference import ALL_FILES, ImageReference, Reference, Selection
 from app.keeping.formats import id_of_goal, subject_of
+from app.keeping.rules import Answer, Named
 from app.operations.puller import PullJob
 
 
@@ -41,7 +41,7 @@ class Progress:
 
     Attributes:
         why: the reason why it is not ready, or a remark.
-        upstream: what the last check of a kept goal found.
+        answer: what upstream said at the last check.
         job: the download in progress.
         unsuitable: an image that cannot be unpacked here, and why.
         is_hashed: whether this process has hashed the kept content.
@@ -55,7 +55,7 @@ class Progress:
     goal: Goal
     state: GoalState = "waiting"
     why: str | None = None
-    upstream: Literal["available", "unavailable", "deleted"] = "available"
+    answer: Answer = field(default_factory=Named)
     job: PullJob | None = None
     unsuitable: tuple[ImageReference, str] | None = None
     is_hashed: bool = False
@@ -64,3 +64,8 @@ class Progress:
     checks: int = 0
     failures: int = 0
     due_at: float = 0.0
+
+    @property
+    def is_steady(self) -> bool:
+        """Whether the last attempt has succeeded, and upstream took part in it."""
+        return isinstance(self.answer, Named) and not self.failures

@@ -1,29 +1,19 @@
-"""Follows the list and this node's labels, and decides which entries fall to this node."""
+"""The list of kept content, and which of its entries fall to this node. Queries change nothing."""
 
 import asyncio
-import logging
 from collections import defaultdict
-from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
-from pathlib import Path
 
 from app.calls.facts import Facts
 from app.consent.access import scope_of
 from app.content.names import Name
 from app.content.reference import ImageReference
-from app.keeping.entries import ListEntry, parse_list
+from app.keeping.entries import ListEntry
 from app.keeping.formats import Statement, changes_of, id_of_list, older_id_of_list, ranked
 from app.keeping.goal import Goal
 from app.keeping.holdings import Holdings
 from app.keeping.placement import Placement, View
-from app.settings.loading import KEEP_KEY
-
-log = logging.getLogger(__name__)
-
-ReadLabels = Callable[[], Awaitable[Mapping[str, str]]]
-"""Asks the API server for the labels of this node. Raises OSError."""
-
-POLL_SECONDS = 1.0
 
 SPREAD_SECONDS = 120.0
 """How long other nodes may take to see a changed list. The kubelet updates a ConfigMap about once a minute."""
@@ -31,18 +21,15 @@ SPREAD_SECONDS = 120.0
 LOOKUPS_PER_SECOND = 2000
 """Limits the work of placement, in candidates: with 1,000 nodes and 20 entries, it is repeated every ten seconds."""
 
-LABEL_PAUSES_SECONDS = (10, 20, 30, 60, 120, 240, 480, 960)
-"""Between readings of the labels, after a start or a change of the list. Some are added minutes after a node has
-joined, such as those of its GPUs. Later, the node sends no requests."""
-
-LABEL_RETRY_SECONDS = 30.0
-
 
 class KeptList:
     """The entries, and the goals that they give to this node.
 
     Attributes:
         entries: the valid ones; None before the first list. While one is invalid, those of earlier lists remain too.
+        labels: of this node; None while they are unknown.
+        changed: is set with each new list.
+        goals: what this node should keep, by ID.
         spare: the goals that this node holds, although the list wants them on other nodes, and these have them.
         superseded: by the ID of an unlisted holding, a goal for which other nodes say that they hold the same content.
         faults: why the list or the labels cannot be read.
@@ -50,16 +37,15 @@ class KeptList:
 
     def __init__(self, facts: Facts, holdings: Holdings, labels: Mapping[str, str], *, grace_seconds: float) -> None:
         self.entries: Sequence[ListEntry] | None = None
+        self.goals: dict[str, Goal] = {}
         self.spare: dict[str, Goal] = {}
         self.superseded: dict[str, Goal] = {}
         self.faults: dict[str, str] = {}
         self.facts = facts
         self.holdings = holdings
-        self._given_labels = labels
-        self._labels: Mapping[str, str] | None = labels
+        self.labels: Mapping[str, str] | None = labels
         self._grace_seconds = grace_seconds
         self._placements: dict[str, Placement] = {}
-        self._goals: dict[str, Goal] = {}
         self._started_at = asyncio.get_running_loop().time()
         self._due_at = self._started_at
         self._is_settled = False
@@ -70,29 +56,33 @@ class KeptList:
         self._older_list_id = ""
         self._spread_at = 0.0
         self._lately_changed: set[str] = set()
-        self._changed = asyncio.Event()
+        self.changed = asyncio.Event()
 
-    def goals(self) -> Collection[Goal]:
-        """The goals of this node, from memory. The keeper asks every second."""
+    def reconcile(self) -> None:
+        """Compute the goals from the list and from gossip, and give up what has left the list. Call it every second."""
         now = asyncio.get_running_loop().time()
         if self.entries is None or now < self._due_at:
-            return self._goals.values()
+            return
         self._is_settled = self._is_settled or (bool(self.entries) and self.facts.is_settled(now - self._started_at))
         self.facts.publish("entries", self._statements(self.entries, now))
-        self._goals = {}
-        self.spare = {}
         self._due_at = now
-        for identity, entries in self._by_goal.items():
-            if mine := [entry.goal for entry in entries if self._is_mine(entry, now)]:
-                self._goals[identity] = max(mine, key=lambda goal: goal.unpack)
-            elif (held := self.holdings.get(identity)) is not None:
-                goal = replace(entries[0].goal, unpack=False)
-                self._goals[identity] = goal
-                if self._has_enough_other_holders(goal, held.version):
-                    self.spare[identity] = goal
+        self._place(now)
         if self._is_complete:
             self._end_unlisted()
-        return self._goals.values()
+
+    def _place(self, now: float) -> None:
+        """A copy that the list wants elsewhere remains a goal until `releases` has given it up."""
+        goals: dict[str, Goal] = {}
+        spare: dict[str, Goal] = {}
+        for identity, entries in self._by_goal.items():
+            if mine := [entry.goal for entry in entries if self._is_mine(entry, now)]:
+                goals[identity] = max(mine, key=lambda goal: goal.unpack)
+            elif (held := self.holdings.get(identity)) is not None:
+                goals[identity] = goal = replace(entries[0].goal, unpack=False)
+                if self._has_enough_other_holders(goal, held.version):
+                    spare[identity] = goal
+        self.goals = goals
+        self.spare = spare
 
     def _end_unlisted(self) -> None:
         """Give up what has left the list. If an edit has moved it to another node, that must confirm it first."""
@@ -150,7 +140,7 @@ class KeptList:
 
     def is_required(self, goal: Goal) -> bool:
         """Whether an entry names this node among all that must have a goal, rather than a number of nodes."""
-        return any(not one.copies and one.matches(self._labels or {}) for one in self.entries_of(goal.id))
+        return any(not one.copies and one.matches(self.labels or {}) for one in self.entries_of(goal.id))
 
     def listed(self) -> list[Goal]:
         """The goals of all entries, whichever nodes they are for."""
@@ -194,11 +184,11 @@ class KeptList:
         if not all(map(self._can_decide, entries)):
             yield Statement.UNDECIDED
         for entry in entries:
-            if entry.copies and entry.matches(self._labels or {}):
+            if entry.copies and entry.matches(self.labels or {}):
                 yield Statement.CANDIDATE.about(entry.id)
 
     def _can_decide(self, entry: ListEntry) -> bool:
-        return self._is_settled and not (entry.selector and self._labels is None)
+        return self._is_settled and not (entry.selector and self.labels is None)
 
     def _is_mine(self, entry: ListEntry, now: float) -> bool:
         goal = entry.goal
@@ -206,7 +196,7 @@ class KeptList:
         is_held = self.holdings.get(goal.id) is not None
         if not self._can_decide(entry):
             return is_held
-        matches = entry.matches(self._labels or {})
+        matches = entry.matches(self.labels or {})
         if not matches and not is_held:
             return False
         if entry.copies is None:
@@ -243,7 +233,7 @@ class KeptList:
             or Placement(self.facts.me, one.goal.id, grace_seconds=self._grace_seconds, now=now)
             for one in entries
         }
-        self._changed.set()
+        self.changed.set()
 
     def _index(self, entries: Sequence[ListEntry]) -> None:
         """Prepare the lookups by goal, by tag and by repository."""
@@ -260,57 +250,3 @@ class KeptList:
         """Compute the IDs by which nodes compare their lists."""
         self._list_id = id_of_list(map(self._changes, self._by_goal))
         self._older_list_id = older_id_of_list(entry.id for entry in entries)
-
-    async def follow_file(self, path: Path) -> None:
-        """Read the list, and again whenever it changes. An unusable file changes nothing."""
-        applied: bytes | None = None
-        previous: bytes | None = None
-        invalid: str | None = None
-        while True:
-            try:
-                text = await asyncio.to_thread(path.read_bytes)
-                if not text.strip() and (self.entries or any(self.holdings)):
-                    raise ValueError(f"it is empty; to remove all entries, write {KEEP_KEY}: []")
-                # A file that is being written may look like a shorter list, so a change must be seen twice.
-                if text != applied and (text == previous or self.entries is None):
-                    entries, invalid = await asyncio.to_thread(parse_list, text)
-                    self.set_entries(entries, is_complete=invalid is None)
-                    applied = text
-                if text == applied and invalid:
-                    self._fault("list", f"the list in {path} has an invalid entry, so none is removed: {invalid}")
-                elif text == applied:
-                    self.faults.pop("list", None)
-                previous = text
-            except (OSError, ValueError) as error:
-                why = error.strerror if isinstance(error, OSError) else error
-                # A file of options without a list may be deleted after the start.
-                if self.entries != () or isinstance(error, ValueError):
-                    self._fault("list", f"the list in {path} cannot be used, so nothing changes: {why}")
-            await asyncio.sleep(POLL_SECONDS)
-
-    async def follow_labels(self, read: ReadLabels) -> None:
-        """Read the labels of this node for a while after each change of a list that has selectors. Start it first."""
-        self._labels = None
-        pauses: list[float] = []
-        while True:
-            try:
-                await asyncio.wait_for(self._changed.wait(), pauses.pop(0) if pauses else None)
-                self._changed.clear()
-                pauses = list(LABEL_PAUSES_SECONDS)
-            except TimeoutError:
-                pass
-            if not any(entry.selector for entry in self.entries or ()):
-                self.faults.pop("labels", None)
-                pauses = []
-                continue
-            try:
-                self._labels = {**await read(), **self._given_labels}
-                self.faults.pop("labels", None)
-            except OSError as error:
-                self._fault("labels", f"the labels of this node cannot be read for the selectors of the list: {error}")
-                pauses = pauses or [LABEL_RETRY_SECONDS]
-
-    def _fault(self, subject: str, message: str) -> None:
-        if self.faults.get(subject) != message:
-            self.faults[subject] = message
-            log.error("%s", message)

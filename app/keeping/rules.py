@@ -2,6 +2,9 @@
 
 from collections.abc import Iterable
 from dataclasses import dataclass
+from enum import Enum, auto
+
+from app.errors import PeerdError
 
 
 @dataclass(frozen=True, slots=True)
@@ -10,6 +13,87 @@ class SeenVersion:
 
     version: str
     seen_at: float
+
+
+@dataclass(frozen=True, slots=True)
+class Named:
+    """Upstream has named the version to keep. It is None for a new model or file, where only the download can tell."""
+
+    version: SeenVersion | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class Unreachable:
+    """Upstream has an outage. `version` is that of an image by `version_to_keep`; a model stays as it is."""
+
+    version: SeenVersion | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class Deleted:
+    """Upstream lacks an image or a part of it, or did so before its outage. `version` is by `version_to_keep`."""
+
+    version: SeenVersion
+
+
+@dataclass(frozen=True, slots=True)
+class Refused:
+    """Any other failure. Clients get `error` too, so the copy stays, but is not ready."""
+
+    error: PeerdError
+    version: SeenVersion | None = None
+
+
+Answer = Named | Unreachable | Deleted | Refused
+"""What upstream has said about a goal. Without a `version`, the one that this node holds is right."""
+
+
+class Copy(Enum):
+    """What this node has of the version to keep."""
+
+    MISSING = auto()
+    """Nothing, or another version, which stays until this one is complete."""
+
+    DAMAGED = auto()
+    """It was complete once, but lacks something now."""
+
+    UNCHECKED = auto()
+    """It is whole, but this process has not yet looked whether a pull needs more."""
+
+    DOUBTFUL = auto()
+    """It is whole and checked, but upstream has failed or refused since. Only new consent ends that."""
+
+    SOUND = auto()
+
+
+class Step(Enum):
+    """What a node does about its copy."""
+
+    NOTHING = auto()
+
+    VERIFY = auto()
+    """Read its manifests again, and get consent if upstream answers. If that fails, it is `Copy.DAMAGED`."""
+
+    DOWNLOAD = auto()
+    """As a client would: from any source, with upstream's consent."""
+
+    COPY_FROM_PEERS = auto()
+    """What other nodes have needs no consent, because upstream cannot give any."""
+
+
+def next_step(copy: Copy, answer: Answer) -> Step:
+    """The table in this package's theory of operation."""
+    match copy, answer:
+        case Copy.MISSING | Copy.DAMAGED, Named() | Refused():
+            return Step.DOWNLOAD
+        case Copy.MISSING | Copy.DAMAGED, Unreachable() | Deleted():
+            return Step.COPY_FROM_PEERS
+        case Copy.UNCHECKED, Named() | Unreachable() | Deleted():
+            return Step.VERIFY
+        case Copy.DOUBTFUL, Named():
+            return Step.VERIFY
+        case _:
+            return Step.NOTHING
 
 
 def version_to_keep(kept: Iterable[SeenVersion], seen: SeenVersion | None) -> SeenVersion | None:
@@ -34,14 +118,3 @@ def may_give_up(*, is_spare: bool, is_short: bool, is_at_upstream: bool | None, 
     if is_short and is_at_upstream:
         return True
     return has_successor and (is_spare or (is_short and is_at_upstream is None))
-
-
-def is_ready(*, is_whole: bool, is_checked: bool, is_unpacked: bool) -> bool:
-    """Whether a pull would work without upstream.
-
-    Args:
-        is_whole: whether the cache has all parts.
-        is_checked: whether this process has hashed them, and found that the image needs no others.
-        is_unpacked: whether containerd has the snapshots, or the entry asks for none.
-    """
-    return is_whole and is_checked and is_unpacked

@@ -85,6 +85,7 @@ class Preparing:
 
     def start(self, tasks: Tasks) -> None:
         """Prepare images and tend their leases until `tasks` end."""
-        tasks.create_task(self.unpacker.run(), name="leases of snapshots")
+        tasks.create_task(self.unpacker.inherit(), name="inherited leases")
+        tasks.keep_running(self.unpacker.run, name="leases of snapshots")
         if self._is_enabled:
             tasks.keep_running(self.preparer.run, name="prepared images")

@@ -97,7 +97,7 @@ class _Holding:
 
 
 class Unpacker:
-    """Works on one image at a time, which always has a digest. `run` must be started first.
+    """Works on one image at a time, which always has a digest. `inherit` and `run` must be started first.
 
     Args:
         settings: name containerd, and may raise the reserve.
@@ -286,12 +286,15 @@ class Unpacker:
 
     # Leases
 
-    async def run(self) -> None:
-        """Renew and delete leases, forever. Without any, this does nothing."""
+    async def inherit(self) -> None:
+        """Find the leases of the previous incarnation. They are deleted after INHERITED_SECONDS."""
         with suppress(ContainerdUnavailable):  # Then they expire.
             async with self._one_at_a_time, self._connect() as containerd:
                 for lease in await containerd.leases(self._settings.node_name):
                     self._discard(lease, INHERITED_SECONDS)
+
+    async def run(self) -> None:
+        """Renew and delete leases, until cancelled. Without any, this does nothing."""
         while True:
             await self._has_leases.wait()
             try:

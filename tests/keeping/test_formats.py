@@ -69,10 +69,8 @@ async def test_facts_about_a_held_image_that_upstream_has_deleted() -> None:
 
     facts = PublishedFacts()
     holdings = Holdings(Mock(), {GOAL.id: Holding(DIGEST, 0.0, {DIGEST: 1}, is_deleted=True)})
-    source = Mock(goals=lambda: [GOAL])
-    keeper = Keeper(
-        source, fetch, holdings, Mock(), facts, is_refused=lambda _: False, interval_seconds=60, rng=random.Random(1)
-    )
+    kept = Mock(goals={GOAL.id: GOAL}, holdings=holdings, facts=facts)
+    keeper = Keeper(kept, fetch, Mock(), is_refused=lambda _: False, interval_seconds=60, rng=random.Random(1))
     with pytest.raises(TimeoutError):
         await asyncio.wait_for(keeper.run(), 5)
     assert facts.latest == {
@@ -94,7 +92,7 @@ async def test_facts_about_a_changed_list() -> None:
     kept = KeptList(facts, Holdings(Mock(), {}), {"pool": "gpu"}, grace_seconds=60)
     kept.set_entries([])
     kept.set_entries([ListEntry(GOAL, (("pool", ("gpu",)),), copies=2), ListEntry(GOAL)])
-    kept.goals()
+    kept.reconcile()
     entries = "[('49f5e931a2ce816a93fdd2218b0bf814', 2, False), ('4b2a89fd78c1ff1cdbdf511ad5b6f2a8', None, False)]"
     assert facts.latest == {
         "has applied the list 4491c0cc9fd2ea2cb1a8a488eea65d0ace48faa14f068de24bd4794146b1754f",

@@ -2,14 +2,26 @@
 
 import asyncio
 import random
+from collections.abc import Awaitable, Callable
 from unittest.mock import MagicMock
 
 import pytest
 
+from app.concurrency.tasks import RESTART_SECONDS, Tasks
+from app.content.reference import parse_reference
 from app.errors import NotCached, UpstreamUnavailable
-from app.keeping.entries import parse_list
-from app.keeping.goal import Progress
+from app.keeping.goal import Goal, Progress
 from app.keeping.keeper import Keeper
+from tests.support.virtual_time import in_virtual_time
+
+GOAL = Goal(parse_reference("https://files.test/a"))
+
+
+def keeper_of(fetch: Callable[[Progress], Awaitable[None]]) -> tuple[Keeper, MagicMock]:
+    """A keeper with one goal, and its list."""
+    kept = MagicMock(goals={GOAL.id: GOAL})
+    keeper = Keeper(kept, fetch, MagicMock(), is_refused=lambda _goal: False, interval_seconds=60, rng=random.Random(1))
+    return keeper, kept
 
 
 @pytest.mark.parametrize(("error", "seconds"), [(UpstreamUnavailable, 2), (NotCached, 60)])
@@ -20,18 +32,40 @@ async def test_download_that_found_no_room_is_not_repeated_at_once(error: type[E
         failed.set_result(progress)
         raise error
 
-    (entry,), _ = parse_list(b"keep: [{url: 'https://files.test/a'}]")
-    source, unused, clock = MagicMock(goals=lambda: [entry.goal]), MagicMock(), asyncio.get_running_loop().time
-    keeper = Keeper(
-        source,
-        fetch,
-        unused,
-        unused,
-        unused,
-        is_refused=lambda _goal: False,
-        interval_seconds=60,
-        rng=random.Random(1),
-    )
+    keeper, _ = keeper_of(fetch)
+    clock = asyncio.get_running_loop().time
     began, running = clock(), asyncio.create_task(keeper.run())
     assert began + 0.9 * seconds <= (await failed).due_at <= clock() + 1.1 * seconds
     running.cancel()
+
+
+@in_virtual_time
+async def test_attempt_that_a_defect_has_interrupted_begins_again() -> None:
+    async def fetch(progress: Progress) -> None:
+        await asyncio.sleep(5)
+        progress.is_checked = True
+
+    keeper, kept = keeper_of(fetch)
+    async with Tasks() as tasks:
+        tasks.keep_running(keeper.run, name="kept goals")
+        await asyncio.sleep(1.5)
+        kept.reconcile.side_effect = ZeroDivisionError
+        await asyncio.sleep(1)
+        kept.reconcile.side_effect = None
+        await asyncio.sleep(RESTART_SECONDS + 7)
+        assert [one.state for one in keeper.current()] == ["ready"]
+
+
+@in_virtual_time
+async def test_query_shows_a_loss_at_once_and_changes_nothing() -> None:
+    async def fetch(progress: Progress) -> None:
+        progress.is_checked = True
+
+    keeper, kept = keeper_of(fetch)
+    async with Tasks() as tasks:
+        tasks.create_task(keeper.run(), name="kept goals")
+        await asyncio.sleep(1.5)
+        kept.holdings.whole.return_value = None
+        assert [one.state for one in keeper.current()] == ["waiting"]
+        kept.holdings.whole.return_value = MagicMock()
+        assert [one.state for one in keeper.current()] == ["ready"]

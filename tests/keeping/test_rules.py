@@ -2,7 +2,27 @@
 
 import pytest
 
-from app.keeping.rules import SeenVersion, may_give_up, version_to_keep
+from app import keeping
+from app.errors import UpstreamUnavailable
+from app.keeping.rules import (
+    Copy,
+    Deleted,
+    Named,
+    Refused,
+    SeenVersion,
+    Unreachable,
+    may_give_up,
+    next_step,
+    version_to_keep,
+)
+
+
+@pytest.mark.parametrize("copy", Copy)
+def test_next_step_is_as_in_the_theory_of_operation(copy: Copy) -> None:
+    answers = [Named(), Unreachable(), Deleted(SeenVersion("a", 1.0)), Refused(UpstreamUnavailable("no"))]
+    rows = [line.split() for line in (keeping.__doc__ or "").splitlines()]
+    assert ["copy", *(type(answer).__name__ for answer in answers)] in rows
+    assert [copy.name, *(next_step(copy, answer).name for answer in answers)] in rows
 
 
 def test_version_that_was_seen_last_wins_in_any_order() -> None:

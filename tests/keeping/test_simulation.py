@@ -15,6 +15,7 @@ from app.calls.facts import SETTLE_SECONDS
 from app.concurrency.tasks import Tasks
 from app.errors import ContentError
 from app.keeping.entries import ListEntry, parse_list
+from app.keeping.following import follow_labels
 from app.keeping.formats import Holding
 from app.keeping.goal import Goal, Progress
 from app.keeping.keeper import Keeper
@@ -123,8 +124,6 @@ class Cluster:
         keeper = Keeper(
             kept,
             node.fetch,
-            node,
-            node,
             node,
             is_refused=lambda _goal: False,
             interval_seconds=INTERVAL_SECONDS,
@@ -265,7 +264,7 @@ async def test_labels_are_read_only_for_a_while_and_only_for_selectors() -> None
 
     async with running(1, "all") as cluster, Tasks() as tasks:
         [kept] = cluster.lists
-        tasks.create_task(kept.follow_labels(read), name="labels")
+        tasks.create_task(follow_labels(kept, read, {}), name="labels")
         assert "labels" not in await cluster.counted(60)
         cluster.entries = listed("{image: late, node-selector: {gpu: yes}}")
         kept.set_entries(cluster.entries)

@@ -132,6 +132,7 @@ async def running(containerd: Containerd, folder: Path, reserve: int = RESERVE) 
             has_clients=lambda: images.has_clients,
             on_written=lambda _: None,
         )
+        tasks.create_task(unpacker.inherit(), name="inherited leases")
         tasks.create_task(unpacker.run(), name="leases")
         await asyncio.sleep(0)
         yield Node(unpacker, images, facts)

@@ -86,7 +86,7 @@ FAULTS = {
     "old-version-does-not-return": _fault(
         3,
         {"list", "small caches", "push_and_fail"},
-        ("keeping/fetcher.py", " and await self.is_at_upstream(progress.goal)", ""),
+        ("keeping/fetcher.py", " and await content.is_at_upstream()", ""),
         ("keeping/holdings.py", "for one, held in replaced.items():", "for one, held in ():"),
     ),
     "first-manifest-stands-for-all": _fault(
@@ -104,7 +104,7 @@ FAULTS = {
         3, {"list", "delete", "pin"}, ("keeping/kept_list.py", " if not self._heirs(one)}", "}")
     ),
     "empty-file-is-a-list": _fault(
-        3, {"list", "delete", "empty_list"}, ("keeping/kept_list.py", "if not text.strip() and", "if False and")
+        3, {"list", "delete", "empty_list"}, ("keeping/following.py", "if not text.strip() and", "if False and")
     ),
     "refusal-covers-one-url": _fault(
         2, {"org/model", "revoke", "read"}, ("consent/ledger.py", "(within := subject.within) is None or", "True or")
@@ -116,7 +116,9 @@ FAULTS = {
         4, {"list", "full", "open/app:all"}, ("reading/documents.py", "return self.cache.scratch(meta)", "raise")
     ),
     "closed-model-is-ready": _fault(
-        4, {"list", "org/model", "502", "pull"}, ("keeping/fetcher.py", "return was_public and", "return False and")
+        4,
+        {"list", "org/model", "502", "pull"},
+        ("keeping/kinds/model.py", "if held.is_private or hub", "if True or hub"),
     ),
     "only-holders-name-a-tag": _fault(
         5, {"list", "delete", "pull", "open/app:1"}, ("keeping/rules.py", "default=seen", "default=None")

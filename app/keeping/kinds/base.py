@@ -1,0 +1,125 @@
+"""The interface of an image, a model or a file that this node should keep."""
+
+import asyncio
+from abc import ABC, abstractmethod
+from dataclasses import dataclass
+from typing import Final
+
+from app.calls.documents import PullInstruction
+from app.consent.access import Access
+from app.content.digest import Digest
+from app.content.names import Name, Resolution
+from app.content.reference import Reference, full_text
+from app.errors import ContentUnknown, PeerdError, SourceLied, UpstreamRefused, UpstreamUnavailable
+from app.keeping.formats import Holding
+from app.keeping.goal import Goal, Progress
+from app.keeping.rules import Answer, SeenVersion
+from app.keeping.versions import KeptVersions
+from app.operations.puller import Puller, PullJob, Via
+from app.upstream import UpstreamSource
+from app.upstream.auth.credentials import CredentialFile
+
+OUTAGES: Final = (UpstreamUnavailable, SourceLied)
+
+UPSTREAM_SECONDS = 5.0
+"""How long to wait for upstream while the disk is short."""
+
+
+@dataclass(frozen=True, slots=True)
+class Tools:
+    """What all kinds use.
+
+    Attributes:
+        puller: downloads.
+        versions: what this node and others keep.
+        access: with this node's credentials.
+        upstream: is asked directly where a remembered answer will not do.
+        credentials: the password of a hub's host is this node's token for it.
+        pull_through: whether this node may ask registries.
+    """
+
+    puller: Puller
+    versions: KeptVersions
+    access: Access
+    upstream: UpstreamSource
+    credentials: CredentialFile
+    pull_through: bool
+
+
+class KeptContent(ABC):
+    """The content of one goal. The defaults are for content that needs no consent beyond that of its download."""
+
+    def __init__(self, goal: Goal, tools: Tools) -> None:
+        self.goal = goal
+        self._tools = tools
+        self._holdings = tools.versions.list.holdings
+
+    @property
+    def held(self) -> Holding | None:
+        """Its last complete version on this node."""
+        return self._holdings.get(self.goal.id)
+
+    # Asking upstream
+
+    @abstractmethod
+    async def ask(self, progress: Progress) -> Answer:
+        """Find the version to keep. Raises PeerdError if no node knows one. `progress` has the previous answer."""
+
+    async def is_at_upstream(self) -> bool | None:
+        """Whether upstream itself says now that all of it could be fetched; None if it gives no answer."""
+        try:
+            async with asyncio.timeout(UPSTREAM_SECONDS):
+                await self._probe()
+        except (ContentUnknown, UpstreamRefused):
+            return False
+        except (PeerdError, TimeoutError):
+            return None
+        return True
+
+    @abstractmethod
+    async def _probe(self) -> None:
+        """Ask upstream for all of it, past all caches. Raises PeerdError."""
+
+    # Downloading
+
+    @abstractmethod
+    async def job(self, version: SeenVersion | None, via: Via) -> PullJob:
+        """A new job that downloads it. Raises PeerdError."""
+
+    def _job(self, reference: Reference, via: Via, token: str | None = None) -> PullJob:
+        instruction = PullInstruction(self.goal.id, (full_text(reference),), selection=self.goal.selection)
+        return PullJob(instruction, token, via=via)
+
+    def own_names(self, version: SeenVersion) -> dict[Name, Resolution]:
+        """What leads to a version without upstream, apart from the names that its job finds."""
+        return {}
+
+    async def downloaded(self, job: PullJob, answer: Answer) -> None:
+        """Finish a download, before it becomes a holding."""
+
+    # Checking the copy
+
+    def upgrade(self, held: Holding) -> None:
+        """Add to a holding what releases up to 0.4.0 did not store."""
+        names = self.own_names(SeenVersion(held.version, held.seen_at))
+        self._holdings.describe(self.goal.id, self.goal.subject, stored_names(names))
+
+    def is_refused(self) -> bool:
+        """Whether upstream has refused this node's credential for the copy. A client's request can show that."""
+        return False
+
+    async def needs_consent(self, held: Holding) -> bool:
+        """Whether a copy is closed until upstream consents again."""
+        return self.is_refused()
+
+    async def verify(self, held: Holding, via: Via) -> bool:
+        """Whether a whole copy has all that a client needs. Earlier releases kept no names."""
+        return bool(held.names) or Digest.if_valid(held.version) is not None
+
+    async def check_usable(self, held: Holding, answer: Answer, *, is_new: bool) -> None:
+        """Raise ContentError if no client could read a complete copy without upstream."""
+
+
+def stored_names(names: dict[Name, Resolution]) -> dict[str, str]:
+    """See `Holding.names`."""
+    return {name.identity: found.to_json() for name, found in names.items()}

@@ -1,0 +1,36 @@
+"""A kept URL. Its version is the content ID of the file."""
+
+import time
+
+from app.content.location import FileAtUrl
+from app.content.reference import FileReference
+from app.errors import PeerdError
+from app.keeping.goal import Goal, Progress
+from app.keeping.kinds.base import KeptContent, Tools
+from app.keeping.rules import Answer, Named, Refused, SeenVersion
+from app.operations.puller import PullJob, Via
+
+
+class KeptFile(KeptContent):
+    """It is never `Unreachable`: in an outage, the gate names the kept version, or else refuses clients too."""
+
+    def __init__(self, goal: Goal, tools: Tools, file: FileReference) -> None:
+        super().__init__(goal, tools)
+        self._file = file
+
+    async def ask(self, progress: Progress) -> Answer:
+        """See `KeptContent`."""
+        if self.held is None:
+            return Named()
+        asked_at = time.time()
+        try:
+            return Named(SeenVersion(await self._tools.puller.file_id(self._file), asked_at))
+        except PeerdError as error:
+            return Refused(error)
+
+    async def _probe(self) -> None:
+        await self._tools.upstream.stat(FileAtUrl(self._file.url))
+
+    async def job(self, version: SeenVersion | None, via: Via) -> PullJob:
+        """A URL cannot name a version, so the job gets the current one."""
+        return self._job(self._file, via)

@@ -1,0 +1,198 @@
+"""A kept image. Its version is the digest of its first manifest. Only images outlast their deletion at upstream."""
+
+import asyncio
+import time
+from collections.abc import Iterable
+from contextlib import suppress
+from dataclasses import replace
+
+from app.consent.access import Staleness
+from app.content.digest import Digest
+from app.content.names import Name, Resolution
+from app.content.reference import ImageReference
+from app.errors import ContentError, ContentUnknown, PeerdError
+from app.keeping.following import POLL_SECONDS
+from app.keeping.formats import Holding
+from app.keeping.goal import Goal, Progress
+from app.keeping.kinds.base import OUTAGES, KeptContent, Tools
+from app.keeping.rules import Answer, Deleted, Named, Refused, SeenVersion, Unreachable, version_to_keep
+from app.operations.puller import PullJob, Via
+
+PARTS_INTERVALS = 10
+"""At each of these many checks, one holder of each platform asks upstream for all parts of an image."""
+
+
+class KeptImage(KeptContent):
+    """An image by tag, which is followed, or by digest."""
+
+    def __init__(self, goal: Goal, tools: Tools, image: ImageReference) -> None:
+        super().__init__(goal, tools)
+        self._image = image
+        self._access = tools.access
+        self._versions = tools.versions
+        self._list = tools.versions.list
+
+    def _at(self, version: str) -> ImageReference:
+        return replace(self._image, digest=Digest.parse(version))
+
+    # Asking upstream
+
+    async def ask(self, progress: Progress) -> Answer:
+        """See `KeptContent`."""
+        try:
+            version = await (self._ask_for_digest(progress) if self._image.digest else self._ask_for_tag())
+            await self._check_parts(progress, version.version)
+        except PeerdError as error:
+            return await self._without_upstream(progress, error)
+        return Named(version)
+
+    async def _ask_for_tag(self) -> SeenVersion:
+        found = await self._access.find_manifest(self._image.location, Staleness.NEVER)
+        return SeenVersion(str(found.digest), found.seen_at)
+
+    async def _ask_for_digest(self, progress: Progress) -> SeenVersion:
+        """It cannot change, so while all is well, one node is enough to notice its deletion."""
+        version = SeenVersion(str(self._image.digest), time.time())
+        held = self.held
+        is_well = progress.is_steady and held is not None and not held.is_deleted
+        if self._tools.pull_through and (not is_well or self._list.is_first_holder(self.goal)):
+            await self._tools.upstream.manifest_stat(self._image.location)
+        return version
+
+    async def _check_parts(self, progress: Progress, version: str) -> None:
+        """Raise ContentUnknown if upstream still names the version that this node has, but lacks a part of it."""
+        held = self.held
+        if not self._tools.pull_through or held is None or held.version != version:
+            return
+        progress.checks += 1
+        is_due = progress.checks % PARTS_INTERVALS == 0 and self._list.is_first_holder(self.goal)
+        if is_due or held.is_deleted or self._versions.is_deleted_somewhere(self._image, held):
+            await self._versions.check_parts(self._image, version)
+
+    async def _without_upstream(self, progress: Progress, error: PeerdError) -> Answer:
+        """Tell an outage, a deletion and a refusal apart. Raises `error` if no node knows a version."""
+        is_missing = isinstance(error, ContentUnknown) and self._tools.pull_through
+        may_be_lost = is_missing or isinstance(error, OUTAGES)
+        kept = await self._kept_versions(progress)
+        version = version_to_keep(kept, await self._last_seen() if may_be_lost and not kept else None)
+        if version is None:
+            raise error
+        if not may_be_lost or not await self._is_lost(version, is_missing=is_missing):
+            return Refused(error, version)
+        if not is_missing and not self._was_deleted(version):
+            return Unreachable(version)
+        if (held := self.held) is not None and not isinstance(progress.answer, Deleted):
+            await self._inherit_grants(held.parts)  # This copy may outlast all others.
+        return Deleted(version)
+
+    async def _kept_versions(self, progress: Progress) -> list[SeenVersion]:
+        digest = self._image.digest
+        kept = [SeenVersion(str(digest), 0.0)] if digest else await self._versions.of_holders(self.goal)
+        if (held := self.held) is not None and not progress.failures:  # A damaged copy may be repaired from containerd.
+            kept.append(SeenVersion(held.version, held.seen_at))
+        return kept
+
+    async def _last_seen(self) -> SeenVersion | None:
+        known = await self._access.last_seen(self._image.location)
+        return SeenVersion(str(known.digest), known.seen_at) if known else None
+
+    async def _is_lost(self, version: SeenVersion, *, is_missing: bool) -> bool:
+        """Whether an outage or a 404 means that upstream lacks a version, rather than that it refuses this node."""
+        location = self._at(version.version).location
+        if not await self._access.may_keep(location, is_missing=is_missing):
+            return False
+        if is_missing:
+            if self.held is None and await self._versions.is_at_upstream(location):
+                return False  # Upstream hides it from this node alone.
+            await self._access.record_login(location)
+        return True
+
+    def _was_deleted(self, version: SeenVersion) -> bool:
+        if (held := self.held) is not None and held.is_deleted:
+            return True
+        return self._holdings.is_deleted(self.goal.subject, version.version)
+
+    async def is_at_upstream(self) -> bool | None:
+        """See `KeptContent`."""
+        return await super().is_at_upstream() if self._tools.pull_through else None
+
+    async def _probe(self) -> None:
+        stat = await self._tools.upstream.manifest_stat(self._image.location)
+        await self._versions.check_parts(self._image, str(stat.digest))
+
+    # Downloading
+
+    async def job(self, version: SeenVersion | None, via: Via) -> PullJob:
+        """It names the digest, so that the tag cannot move meanwhile."""
+        return self._job(self._at(version.version) if version else self._image, via)
+
+    def own_names(self, version: SeenVersion) -> dict[Name, Resolution]:
+        """Its tag. Next to a digest, a tag is not followed, and counts only after upstream has deleted it."""
+        if (tag := self._image.name) is None:
+            return {}
+        name = Name.of_deleted(tag) if self._image.digest else tag
+        return {name: Resolution(None, Digest.parse(version.version), seen_at=version.seen_at)}
+
+    async def downloaded(self, job: PullJob, answer: Answer) -> None:
+        """See `KeptContent`."""
+        if not isinstance(answer, Named) or self._list.is_irreplaceable(self.goal):
+            await self._inherit_grants(job.parts)
+
+    async def _inherit_grants(self, parts: Iterable[str]) -> None:
+        await self._access.inherit_grants(self._image.location, map(Digest.parse, parts))
+
+    # Checking the copy
+
+    def upgrade(self, held: Holding) -> None:
+        """Those releases also knew the node's access only by its password."""
+        self._access.claim_own_download(self._image.location, map(Digest.parse, held.parts))
+        super().upgrade(held)
+
+    def is_refused(self) -> bool:
+        """See `KeptContent`."""
+        return (held := self.held) is not None and self._access.is_node_refused(self._image.location, held.version)
+
+    async def verify(self, held: Holding, via: Via) -> bool:
+        """The records of its parts may have been lost, and earlier releases kept less."""
+        plan = self._job(self._at(held.version), via)
+        for blob in await self._tools.puller.plan(plan):
+            if via is Via.ANY and not blob.urls:
+                try:
+                    await self._access.find(blob.location)  # Records consent for this node's credential.
+                except PeerdError:
+                    return False
+        # Foreign layers are left out if they are unavailable, so such an image is read again.
+        is_same = not plan.errors and plan.parts == held.parts
+        return is_same and self._access.is_readable(self._image.location, map(Digest.parse, held.parts))
+
+    async def check_usable(self, held: Holding, answer: Answer, *, is_new: bool) -> None:
+        """See `KeptContent`."""
+        location = self._image.location
+        parts = list(map(Digest.parse, held.parts))
+        is_alone = not isinstance(answer, Named)
+        # Upstream may have named a new copy, and then failed for a part, which came on other nodes' word.
+        inherits = is_alone or is_new
+        if inherits and not self._access.is_readable(location, parts):
+            await self._access.inherit_grants(location, parts)
+        await self._access.renew_grants(location, parts, inherits=inherits)
+        if inherits and not self._access.is_readable(location, parts):
+            raise ContentError("it is kept, but closed: no node has seen upstream give all of it to any client")
+        if is_alone and self.is_refused() and await self._access.has_own_credential(location):
+            raise ContentError("it is kept, but closed: upstream has refused this node's credential")
+
+
+async def follow_passwords(tools: Tools, interval_seconds: float) -> None:
+    """Note this node's password for each listed repository, also if it is no holder. Runs until cancelled."""
+    kept = tools.versions.list
+    await asyncio.sleep(POLL_SECONDS)  # For the list.
+    while True:
+        images = {goal: goal.reference for goal in kept.listed() if isinstance(goal.reference, ImageReference)}
+        for image in {goal.subject: image for goal, image in images.items()}.values():
+            with suppress(PeerdError):
+                await tools.access.note_password(image.location)
+        for goal, image in images.items():
+            # Checks of a deleted image are rare, but other nodes can pull it only with a password that a holder knows.
+            if (held := kept.holdings.get(goal.id)) is not None and held.is_deleted:
+                with suppress(PeerdError):
+                    await tools.access.renew_grants(image.location, map(Digest.parse, held.parts), inherits=False)
+        await asyncio.sleep(interval_seconds)
