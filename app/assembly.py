@@ -212,7 +212,7 @@ async def _build(
         upstream,
         witnesses=cluster.witnesses,
         peer_delay=cluster.peer_delay,
-        kept=keeping.versions,
+        kept=keeping.repositories,
         metrics=metrics,
         tasks=tasks,
     )

@@ -85,5 +85,6 @@ The modules
     attempts       `keeper` is the loop, and `fetcher` one attempt; `kinds` has images, models and files
     copies         `holdings` protects them, and `releases` gives them up
     other nodes    `versions` asks holders, and `parts` upstream on their behalf; `overview` reports
+    for consent    `repositories` says what is listed, and which nodes hold it
     no I/O         `rules` has the decisions, `goal` the state, and `formats` what is stored or sent
 """

@@ -12,13 +12,15 @@ from app.concurrency.tasks import Tasks
 from app.consent.build import Consent
 from app.keeping.fetcher import Fetcher
 from app.keeping.following import ReadLabels, follow_file, follow_labels
+from app.keeping.goal import Goal
 from app.keeping.holdings import Holdings
 from app.keeping.keeper import Keeper
 from app.keeping.kept_list import KeptList
-from app.keeping.kinds import Tools
+from app.keeping.kinds import Tools, content_of
 from app.keeping.kinds.image import follow_passwords
 from app.keeping.overview import Overview
 from app.keeping.releases import Releases
+from app.keeping.repositories import KeptRepositories, scope_of_entry
 from app.keeping.versions import KeptVersions
 from app.operations.puller import Puller
 from app.preparing.build import Preparing
@@ -29,7 +31,7 @@ from app.upstream.auth.credentials import CredentialFile
 
 
 class Keeping:
-    """It is built in two steps: the gate needs `versions`, and downloads need the gate."""
+    """It is built in two steps: the gate needs `repositories`, and downloads need the gate."""
 
     def __init__(
         self,
@@ -43,8 +45,14 @@ class Keeping:
         self._settings = settings
         self._others = others
         self._upstream = upstream
-        kept = KeptList(facts, holdings, dict(settings.node_label), grace_seconds=settings.keep_grace)
-        self.versions = KeptVersions(kept, others, upstream, core.manifests)
+        hub_urls = {hub.name: hub.url for hub in settings.hub}
+        scope_of = partial(scope_of_entry, hub_urls=hub_urls, registry_hosts=upstream.registry_hosts)
+        kept = KeptList(
+            facts, holdings, dict(settings.node_label), scope_of=scope_of, grace_seconds=settings.keep_grace
+        )
+        self._versions = KeptVersions(kept, others, upstream, core.manifests)
+        self._tools: Tools | None = None
+        self.repositories = KeptRepositories(self._versions, self._probe)
         holdings.follow_names(core.resolver.set_kept)
         self.routes: list[Route] = []
 
@@ -60,15 +68,17 @@ class Keeping:
     ) -> Overview:
         """Pursue this node's goals until `tasks` end."""
         settings = self._settings
-        kept = self.versions.list
+        kept = self._versions.list
         credentials = CredentialFile(settings.registry_auth)
-        tools = Tools(puller, self.versions, consent.own_access, self._upstream, credentials, settings.pull_through)
+        tools = Tools(puller, self._versions, consent.own_access, self._upstream, credentials, settings.pull_through)
+        self._tools = tools
         fetcher = Fetcher(tools)
         interval = settings.keep_interval
         keeper = Keeper(
             kept, fetcher.fetch, preparing.unpacker, is_refused=fetcher.is_refused, interval_seconds=interval, rng=rng
         )
         if settings.keep_file is None:
+            kept.set_entries([])
             kept.holdings.give_up(set(kept.holdings))
         else:
             if read_labels is not None:
@@ -78,11 +88,15 @@ class Keeping:
             tasks.keep_running(kept.holdings.hash_regularly, name="hashing kept content")
             if settings.registry_auth is not None:
                 tasks.keep_running(partial(follow_passwords, tools, interval), name="passwords of the node")
-            releases = Releases(self.versions, fetcher.is_at_upstream, interval_seconds=interval, rng=rng)
+            releases = Releases(self._versions, fetcher.is_at_upstream, interval_seconds=interval, rng=rng)
             tasks.keep_running(releases.run, name="releases of kept content")
             tasks.keep_running(keeper.run, name="kept goals")
         overview = Overview(
-            keeper, preparing.preparer, self.versions, self._others, consent.records, consent=settings.consent
+            keeper, preparing.preparer, self._versions, self._others, consent.records, consent=settings.consent
         )
         self.routes.append(GOALS.served_by(overview.answer))
         return overview
+
+    async def _probe(self, goal: Goal) -> None:
+        if self._tools is not None:
+            await content_of(goal, self._tools).probe()

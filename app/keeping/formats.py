@@ -36,9 +36,10 @@ class Statement(StrEnum):
     FAILS = "fails at the goal"
     IRREPLACEABLE = "cannot get from upstream the goal"
     DELETED = "keeps the deleted digest"
+    ACCESS = "holds the access to"
 
     def about(self, *subject: str) -> str:
-        """The statement about an ID, about a goal in one version, or about a digest in a repository."""
+        """The statement about an ID or a scope, about a goal in one version, or about a digest in a repository."""
         return " ".join((self, *subject))
 
 

@@ -74,6 +74,10 @@ class Holdings:
     def __iter__(self) -> Iterator[str]:
         return iter(self._held)
 
+    def values(self) -> Collection[Holding]:
+        """All of them."""
+        return self._held.values()
+
     def get(self, goal_id: str) -> Holding | None:
         """The last complete version of a goal. Parts of it may have been damaged or purged since."""
         return self._held.get(goal_id)

@@ -185,6 +185,7 @@ class Keeper:
             is_whole = identity in self._progress and self._progress[identity].state == "ready"  # By `_reconcile`.
             if (held := (self._holdings.get if is_whole else self._holdings.whole)(identity)) is not None:
                 yield from (Statement.HOLDS.about(identity, *what) for what in ((), (held.version,), (held.content,)))
+        yield from (Statement.ACCESS.about(scope.identity) for scope in self._kept.held_scopes())
         for progress in self._progress.values():
             yield from self._statements_of_trouble(progress)
 

@@ -2,15 +2,15 @@
 
 import asyncio
 from collections import defaultdict
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 
 from app.calls.facts import Facts
-from app.consent.access import scope_of
+from app.content.location import ManifestInRegistry
 from app.content.names import Name
-from app.content.reference import ImageReference
+from app.content.reference import ImageReference, Reference
 from app.keeping.entries import ListEntry
-from app.keeping.formats import Statement, changes_of, id_of_list, older_id_of_list, ranked
+from app.keeping.formats import Holding, Statement, changes_of, id_of_list, older_id_of_list, ranked
 from app.keeping.goal import Goal
 from app.keeping.holdings import Holdings
 from app.keeping.placement import Placement, View
@@ -27,6 +27,8 @@ class KeptList:
 
     Attributes:
         entries: the valid ones; None before the first list. While one is invalid, those of earlier lists remain too.
+        is_complete: whether the last list had no invalid entry.
+        scopes: see `Kept.scopes`. `scope_of` gives that of an entry.
         labels: of this node; None while they are unknown.
         changed: is set with each new list.
         goals: what this node should keep, by ID.
@@ -35,8 +37,18 @@ class KeptList:
         faults: why the list or the labels cannot be read.
     """
 
-    def __init__(self, facts: Facts, holdings: Holdings, labels: Mapping[str, str], *, grace_seconds: float) -> None:
+    def __init__(
+        self,
+        facts: Facts,
+        holdings: Holdings,
+        labels: Mapping[str, str],
+        *,
+        scope_of: Callable[[Reference], Name | None],
+        grace_seconds: float,
+    ) -> None:
         self.entries: Sequence[ListEntry] | None = None
+        self.is_complete = False
+        self.scopes: dict[Name, ManifestInRegistry | None] = {}
         self.goals: dict[str, Goal] = {}
         self.spare: dict[str, Goal] = {}
         self.superseded: dict[str, Goal] = {}
@@ -44,13 +56,14 @@ class KeptList:
         self.facts = facts
         self.holdings = holdings
         self.labels: Mapping[str, str] | None = labels
+        self._scope_of = scope_of
         self._grace_seconds = grace_seconds
         self._placements: dict[str, Placement] = {}
         self._started_at = asyncio.get_running_loop().time()
         self._due_at = self._started_at
         self._is_settled = False
-        self._is_complete = False
         self._by_goal: dict[str, list[ListEntry]] = {}
+        self._by_scope: dict[Name, list[Goal]] = {}
         self._images: dict[Name, list[tuple[Goal, ImageReference]]] = {}
         self._list_id = ""
         self._older_list_id = ""
@@ -67,7 +80,7 @@ class KeptList:
         self.facts.publish("entries", self._statements(self.entries, now))
         self._due_at = now
         self._place(now)
-        if self._is_complete:
+        if self.is_complete:
             self._end_unlisted()
 
     def _place(self, now: float) -> None:
@@ -118,7 +131,7 @@ class KeptList:
 
     def predecessors(self, goal: Goal) -> set[str]:
         """The holdings that a new version of a goal replaces: its own, and unlisted ones that wait only for it."""
-        unlisted = self._unlisted() if self._is_complete else ()
+        unlisted = self._unlisted() if self.is_complete else ()
         return {goal.id, *(one for one in unlisted if [heir.id for heir in self._heirs(one)] == [goal.id])}
 
     def undecided(self, others: Iterable[str]) -> frozenset[str]:
@@ -149,6 +162,20 @@ class KeptList:
     def entries_of(self, goal_id: str) -> list[ListEntry]:
         """The entries with one goal, which may have several selectors."""
         return self._by_goal.get(goal_id, [])
+
+    def goals_in(self, scope: Name) -> Sequence[Goal]:
+        """The goals of the entries in a repository."""
+        return self._by_scope.get(scope, ())
+
+    def held_in(self, scope: Name) -> list[Holding]:
+        """This node's holdings of a listed repository, also those whose entry has been replaced."""
+        subjects = {goal.subject for goal in self.goals_in(scope)}
+        return [held for held in self.holdings.values() if held.subject in subjects]
+
+    def held_scopes(self) -> list[Name]:
+        """The repositories for which `held_in` finds something."""
+        subjects = {held.subject for held in self.holdings.values()}
+        return [scope for scope, goals in self._by_scope.items() if any(goal.subject in subjects for goal in goals)]
 
     def images_of(self, name: Name) -> Sequence[tuple[Goal, ImageReference]]:
         """The listed images with a tag, or in a repository (`Name.of_scope`)."""
@@ -222,7 +249,7 @@ class KeptList:
             entries = [*entries, *(entry for entry in self.entries or () if entry.goal.id not in listed)]
         self.entries = entries
         self.superseded = {}
-        self._is_complete = is_complete
+        self.is_complete = is_complete
         self._due_at = 0.0
         self._index(entries)
         changed = {one for one, same in self._by_goal.items() if one in still_new or same != before.get(one)}
@@ -240,10 +267,17 @@ class KeptList:
         self._by_goal = defaultdict(list)
         for entry in entries:
             self._by_goal[entry.goal.id].append(entry)
+        self._by_scope = defaultdict(list)
         self._images = defaultdict(list)
+        self.scopes = {}
         for goal in self.listed():
+            if (scope := self._scope_of(goal.reference)) is None:
+                continue
+            self._by_scope[scope].append(goal)
+            self.scopes.setdefault(scope, None)
             if isinstance(image := goal.reference, ImageReference):
-                for name in filter(None, (image.name, scope_of(image.location))):
+                self.scopes[scope] = image.location
+                for name in filter(None, (image.name, scope)):
                     self._images[name].append((goal, image))
 
     def _identify(self, entries: Sequence[ListEntry]) -> None:

@@ -1,6 +1,6 @@
 """What holders know about kept content: their versions, and whether upstream still has them. Both sides of that call.
 
-`app.consent` gets it from here, so that pulls work after upstream has deleted an image.
+`app.consent` gets it through `repositories`, so that pulls work after upstream has deleted an image.
 """
 
 import asyncio
@@ -20,14 +20,14 @@ from app.content.digest import Digest
 from app.content.key import ContentKey
 from app.content.location import BlobInRegistry, ManifestInRegistry
 from app.content.manifest_document import Platform
-from app.content.names import Name, Resolution
+from app.content.names import Name
 from app.content.reference import ImageReference
 from app.errors import BadRequest, ContentUnknown, PeerdError, SourceError
 from app.keeping.formats import Holding, Statement, ranked
 from app.keeping.goal import Goal
 from app.keeping.kept_list import KeptList
 from app.keeping.parts import check_parts, digest_of
-from app.keeping.rules import SeenVersion, version_to_keep
+from app.keeping.rules import SeenVersion
 from app.reading.manifests import Manifests
 from app.upstream import UpstreamSource
 
@@ -59,20 +59,6 @@ class KeptVersions:
         self._manifests = manifests
         self._leaving: set[str] = set()
         self._deleted: TTLCache[str, None] = TTLCache(4096, GOSSIP_SECONDS, time.monotonic)
-
-    async def resolution(self, tag: Name) -> Resolution | None:
-        """See `Kept`."""
-        for goal, image in self.list.images_of(tag):
-            if image.digest is not None:
-                return Resolution(None, image.digest)
-            if (found := version_to_keep(await self.of_holders(goal), None)) is not None:
-                return Resolution(None, Digest.parse(found.version), seen_at=found.seen_at)
-        return None
-
-    def scopes(self) -> list[Name]:
-        """See `Kept`."""
-        references = (goal.reference for goal in self.list.listed())
-        return [scope_of(one.location) for one in references if isinstance(one, ImageReference)]
 
     def is_deleted(self, key: ContentKey, scope: Name) -> bool:
         """See `Kept`."""

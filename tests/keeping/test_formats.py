@@ -59,6 +59,7 @@ def test_statements() -> None:
         "FAILS": "fails at the goal",
         "IRREPLACEABLE": "cannot get from upstream the goal",
         "DELETED": "keeps the deleted digest",
+        "ACCESS": "holds the access to",
     }
 
 
@@ -69,7 +70,7 @@ async def test_facts_about_a_held_image_that_upstream_has_deleted() -> None:
 
     facts = PublishedFacts()
     holdings = Holdings(Mock(), {GOAL.id: Holding(DIGEST, 0.0, {DIGEST: 1}, is_deleted=True)})
-    kept = Mock(goals={GOAL.id: GOAL}, holdings=holdings, facts=facts)
+    kept = Mock(goals={GOAL.id: GOAL}, holdings=holdings, facts=facts, held_scopes=lambda: [Name("scope")])
     keeper = Keeper(kept, fetch, Mock(), is_refused=lambda _: False, interval_seconds=60, rng=random.Random(1))
     with pytest.raises(TimeoutError):
         await asyncio.wait_for(keeper.run(), 5)
@@ -77,6 +78,7 @@ async def test_facts_about_a_held_image_that_upstream_has_deleted() -> None:
         f"cannot get from upstream the goal {GOAL_ID}",
         f"fails at the goal {GOAL_ID}",
         "has goals",
+        "holds the access to scope",
         f"holds the goal {GOAL_ID}",
         f"holds the goal {GOAL_ID} 9f447b1b473d359884f2b8541a1ad0b7",
         f"holds the goal {GOAL_ID} {DIGEST}",
@@ -89,7 +91,7 @@ async def test_facts_about_a_held_image_that_upstream_has_deleted() -> None:
 
 async def test_facts_about_a_changed_list() -> None:
     facts = PublishedFacts()
-    kept = KeptList(facts, Holdings(Mock(), {}), {"pool": "gpu"}, grace_seconds=60)
+    kept = KeptList(facts, Holdings(Mock(), {}), {"pool": "gpu"}, scope_of=lambda _: None, grace_seconds=60)
     kept.set_entries([])
     kept.set_entries([ListEntry(GOAL, (("pool", ("gpu",)),), copies=2), ListEntry(GOAL)])
     kept.reconcile()

@@ -64,6 +64,9 @@ class Node:
 
     get = whole
 
+    def values(self) -> list[Holding]:
+        return [HELD for _ in self.disk]
+
     def give_up(self, goal_ids: set[str]) -> None:
         self.disk -= goal_ids
 
@@ -118,7 +121,9 @@ class Cluster:
 
     def start(self, name: str, disk: set[str] | None = None) -> None:
         node = cast("Any", Node(self, name, disk or set()))
-        kept = KeptList(node, node, {"seed": str(name[-1] in "01")}, grace_seconds=GRACE_SECONDS)
+        kept = KeptList(
+            node, node, {"seed": str(name[-1] in "01")}, scope_of=lambda _: None, grace_seconds=GRACE_SECONDS
+        )
         kept.set_entries(self.entries)
         self.lists.append(kept)
         keeper = Keeper(

@@ -69,7 +69,7 @@ class KeptContent(ABC):
         """Whether upstream itself says now that all of it could be fetched; None if it gives no answer."""
         try:
             async with asyncio.timeout(UPSTREAM_SECONDS):
-                await self._probe()
+                await self._probe_all()
         except (ContentUnknown, UpstreamRefused):
             return False
         except (PeerdError, TimeoutError):
@@ -77,8 +77,12 @@ class KeptContent(ABC):
         return True
 
     @abstractmethod
-    async def _probe(self) -> None:
-        """Ask upstream for all of it, past all caches. Raises PeerdError."""
+    async def probe(self) -> object:
+        """Ask upstream itself for the current version, past all caches. Raises PeerdError."""
+
+    async def _probe_all(self) -> None:
+        """The same for all parts of that version."""
+        await self.probe()
 
     # Downloading
 

@@ -28,7 +28,8 @@ class KeptFile(KeptContent):
         except PeerdError as error:
             return Refused(error)
 
-    async def _probe(self) -> None:
+    async def probe(self) -> None:
+        """See `KeptContent`."""
         await self._tools.upstream.stat(FileAtUrl(self._file.url))
 
     async def job(self, version: SeenVersion | None, via: Via) -> PullJob:

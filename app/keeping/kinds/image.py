@@ -116,9 +116,12 @@ class KeptImage(KeptContent):
         """See `KeptContent`."""
         return await super().is_at_upstream() if self._tools.pull_through else None
 
-    async def _probe(self) -> None:
-        stat = await self._tools.upstream.manifest_stat(self._image.location)
-        await self._versions.check_parts(self._image, str(stat.digest))
+    async def probe(self) -> str:
+        """See `KeptContent`."""
+        return str((await self._tools.upstream.manifest_stat(self._image.location)).digest)
+
+    async def _probe_all(self) -> None:
+        await self._versions.check_parts(self._image, await self.probe())
 
     # Downloading
 

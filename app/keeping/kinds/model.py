@@ -37,12 +37,16 @@ class KeptModel(KeptContent):
             return Refused(error)
         return Named(SeenVersion(commit, asked_at))
 
-    async def _probe(self) -> None:
+    async def probe(self) -> str:
+        """See `KeptContent`."""
         hub, tree = self._place()
-        token = await self._token()
-        commit = await hub.source.commit(tree, token)
+        return await hub.source.commit(tree, await self._token())
+
+    async def _probe_all(self) -> None:
+        hub, tree = self._place()
+        commit = await self.probe()
         with suppress(Unlisted):  # Unlike its files, the commit of a gated model is public.
-            await hub.source.listing(tree.at(commit), token)
+            await hub.source.listing(tree.at(commit), await self._token())
 
     async def job(self, version: SeenVersion | None, via: Via) -> PullJob:
         """The job resolves the branch itself, because it must keep that name too."""

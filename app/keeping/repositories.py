@@ -1,0 +1,96 @@
+"""Tells `app.consent` which repositories are kept, and on which nodes. A URL counts as a repository."""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
+
+from app.consent.access import scope_of
+from app.content.digest import Digest
+from app.content.key import ContentKey
+from app.content.location import BlobInRegistry, ManifestInRegistry
+from app.content.names import Name, Resolution
+from app.content.reference import FileReference, ImageReference, ModelReference, Reference
+from app.content.signatures import canonical_url
+from app.content.url_digest import digest_in_url
+from app.errors import PeerdError, SourceLied
+from app.hub.formats import repository_scope
+from app.hub.target import parse_target
+from app.keeping.formats import Statement, ranked
+from app.keeping.goal import Goal
+from app.keeping.rules import version_to_keep
+from app.keeping.versions import CHECK_SECONDS, KeptVersions
+
+
+def scope_of_entry(
+    reference: Reference, *, hub_urls: Mapping[str, str], registry_hosts: Collection[str]
+) -> Name | None:
+    """The scope of consent to listed content. It is None for a model of a hub that this node does not have."""
+    match reference:
+        case ImageReference():
+            return scope_of(reference.location)
+        case ModelReference():
+            url = hub_urls.get(reference.hub)
+            tree = parse_target(reference.files)
+            return repository_scope(url, tree) if url and tree else None
+        case FileReference(url=url):
+            has_digest = digest_in_url(url, registry_hosts=registry_hosts) is not None
+            return Name.of_scope(url.partition("?")[0] if has_digest else canonical_url(url))
+
+
+class KeptRepositories:
+    """Implements `Kept`. Only the entries of this node's own list count.
+
+    Args:
+        versions: of this node and others.
+        probe: asks upstream itself for the current version of a goal. It raises PeerdError.
+    """
+
+    def __init__(self, versions: KeptVersions, probe: Callable[[Goal], Awaitable[None]]) -> None:
+        self._versions = versions
+        self._list = versions.list
+        self._probe = probe
+
+    def is_list_complete(self) -> bool:
+        """Whether a repository that `scopes` lacks is really not listed."""
+        return self._list.is_complete and "list" not in self._list.faults
+
+    def scopes(self) -> Mapping[Name, ManifestInRegistry | None]:
+        """The repositories of all entries, each with one of its images, if it is in a registry."""
+        return self._list.scopes
+
+    def holders(self, scope: Name) -> Sequence[str]:
+        """The live nodes that hold the access to a listed repository, in the same order on all nodes."""
+        if scope not in self._list.scopes:
+            return ()
+        return ranked(scope.identity, self._list.facts.nodes(Statement.ACCESS.about(scope.identity)))
+
+    def keeps(self, key: ContentKey, scope: Name) -> bool:
+        """Whether this node keeps some content as a part of a repository."""
+        return any(key.text in held.parts or key.text in held.keys for held in self._list.held_in(scope))
+
+    async def gets_page(self, scope: Name) -> bool:
+        """Whether this node holds content of a repository, and upstream now answers it with a page of another kind."""
+        held = (goal for goal in self._list.goals_in(scope) if self._list.holdings.get(goal.id) is not None)
+        if (goal := next(held, None)) is None:
+            return False
+        try:
+            await asyncio.wait_for(self._probe(goal), CHECK_SECONDS)
+        except (PeerdError, TimeoutError) as error:
+            return isinstance(error, SourceLied)
+        return False
+
+    async def resolution(self, tag: Name) -> Resolution | None:
+        """See `Kept`."""
+        for goal, image in self._list.images_of(tag):
+            if image.digest is not None:
+                return Resolution(None, image.digest)
+            if (found := version_to_keep(await self._versions.of_holders(goal), None)) is not None:
+                return Resolution(None, Digest.parse(found.version), seen_at=found.seen_at)
+        return None
+
+    def is_deleted(self, key: ContentKey, scope: Name) -> bool:
+        """See `Kept`."""
+        return self._versions.is_deleted(key, scope)
+
+    async def is_at_upstream(self, location: BlobInRegistry | ManifestInRegistry) -> bool:
+        """See `Kept`."""
+        return await self._versions.is_at_upstream(location)
