@@ -42,12 +42,14 @@ class Facts:
 
     def publish(self, topic: str, facts: Iterable[str]) -> None:
         """Replace this node's statements about a topic. One that another topic has too is not withdrawn."""
-        before = self._own.get(topic, frozenset())
-        self._own[topic] = frozenset(facts)
-        if self._own[topic] == before:
+        new = frozenset(facts)
+        before = self._own.pop(topic, frozenset())
+        if new:
+            self._own[topic] = new
+        if new == before:
             return
         self._listener.gone([key for fact in before.difference(*self._own.values()) for key in filter_keys(fact)])
-        self._listener.held([key for fact in self._own[topic] - before for key in filter_keys(fact)])
+        self._listener.held([key for fact in new - before for key in filter_keys(fact)])
 
     def nodes(self, fact: str) -> frozenset[str]:
         """The live nodes that make a statement, including this one."""

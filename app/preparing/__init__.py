@@ -19,7 +19,8 @@ and four rules:
 3. A pull by this node's containerd comes first. All work here stops meanwhile, and resumes afterwards.
 4. Snapshots never take the disk's reserve. If it is short, those of prepared images go first, then those of kept ones.
 
-A version is in one of these states:
+Versions do not wait for each other, except that containerd unpacks one layer at a time. Each is in one of
+these states:
 
     state        event                                                       next state
     ----------   ---------------------------------------------------------   -----------------------------------

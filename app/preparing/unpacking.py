@@ -10,9 +10,10 @@ import logging
 import os
 import time
 from collections.abc import Callable, Coroutine
-from contextlib import aclosing, suppress
-from dataclasses import dataclass
+from contextlib import aclosing, nullcontext
+from dataclasses import dataclass, field
 from functools import partial
+from itertools import takewhile
 from pathlib import Path
 from typing import Any
 
@@ -65,11 +66,13 @@ class _Plan:
     """What one owner's image consists of, and what attempts have shown about its size.
 
     Attributes:
+        missing: the layers that had no snapshot when they were last looked at.
         needs_bytes: the spare space below which another attempt would end as the last one did.
     """
 
     image: ImageReference
     layers: list[Layer]
+    missing: list[Layer] = field(default_factory=list)
     needs_bytes: int = 0
 
 
@@ -97,7 +100,10 @@ class _Holding:
 
 
 class Unpacker:
-    """Works on one image at a time, which always has a digest. `inherit` and `run` must be started first.
+    """Unpacks images, which always have a digest. `inherit` and `run` must be started first.
+
+    The bytes of a prepared image may come slowly, so it waits for no other image. Kept ones, which can be hundreds and
+    are in the cache, go one after another. In all, containerd unpacks one layer at a time.
 
     Args:
         settings: name containerd, and may raise the reserve.
@@ -129,10 +135,12 @@ class Unpacker:
         self._folder = settings.containerd_content_dir
         self._plans: dict[Owner, _Plan] = {}
         self._holdings: list[_Holding] = []
-        self._stopped: _Holding | None = None  # Given up for lack of space, until that space is free again.
+        self._stopped: list[_Holding] = []  # Given up for lack of space, until that space is free again.
         self._obsolete: dict[str, float] = {}  # Leases, and from when they may be deleted.
         self._has_leases = asyncio.Event()
-        self._one_at_a_time = asyncio.Lock()
+        self._has_inherited = asyncio.Event()
+        self._one_kept_image = asyncio.Lock()
+        self._one_layer = asyncio.Lock()
 
     def holds(self, owner: Owner, image: ImageReference) -> bool:
         """Whether a pull of the image would have nothing to unpack. From memory: it is asked every second."""
@@ -151,9 +159,10 @@ class Unpacker:
 
         def publish(is_pulling: bool) -> None:
             """A pull that only unpacks needs no links."""
-            self._facts.publish("pulling", {pulled_by} if is_pulling and self._has_clients() else set())
+            self._facts.publish(f"pulling {owner.name}", {pulled_by} if is_pulling and self._has_clients() else set())
 
-        async with self._one_at_a_time, self._connect() as containerd:
+        await self._has_inherited.wait()
+        async with self._one_kept_image if owner.is_kept else nullcontext(), self._connect() as containerd:
             await self._find_folder(containerd)
             turns = Turns(
                 containerd.is_pulling,
@@ -170,14 +179,14 @@ class Unpacker:
                 raise Unobtainable(f"the cache cannot be read: {error}") from error
             finally:
                 turns.publish(False)
-                self._give_up(lambda one: not one.is_complete)
+                self._give_up(lambda one: one.owner == owner and not one.is_complete)
 
     async def _unpack(self, containerd: Snapshots, turns: Turns, owner: Owner, image: ImageReference) -> None:
         copy = ImageCopy(self._copies, image)
         if (plan := self._plans.get(owner)) is None or plan.image != image:
             plan = await _plan_of(copy, image)
             self._plans[owner] = plan
-        is_being_deleted = self._stopped is not None and self._stopped.plan is plan
+        is_being_deleted = any(one.plan is plan for one in self._stopped)
         await self._missing(containerd, plan, plan.needs_bytes)  # Without room, a lease would only be deleted again.
         if is_being_deleted:
             raise _DiskShort
@@ -230,7 +239,9 @@ class Unpacker:
         async def unpack() -> None:
             for layer in layers:
                 await stored.acquire()
-                await containerd.unpack(layer, work, flushes=flushes)
+                async with self._one_layer:
+                    await containerd.unpack(layer, work, flushes=flushes)
+                plan.missing.remove(layer)
 
         try:
             await _together(store(), unpack())
@@ -273,14 +284,20 @@ class Unpacker:
             raise _DiskShort
 
     async def _missing(self, containerd: Snapshots, plan: _Plan, needs_bytes: int = 0) -> list[Layer]:
-        """The layers without a snapshot. Raises Unobtainable unless the disk can spare them, and `needs_bytes`."""
+        """The layers without a snapshot. Raises Unobtainable unless the disk can spare them, and `needs_bytes`.
+
+        Images that began earlier have the first claim to the room.
+        """
         found = plan.layers[await containerd.unpacked(plan.layers) :]
-        needed = max(needed_bytes(found), needs_bytes if found else 0)
+        plan.missing = list(found)
+        needed = max(needed_bytes(found), needs_bytes) if found else 0
         room = await self._room()
-        if needed > room.spare:
+        earlier = takewhile(lambda one: one.plan is not plan, self._holdings)
+        claimed = sum(needed_bytes(one.plan.missing) for one in earlier) if found else 0
+        if needed > (spare := room.spare - claimed):
             raise Unobtainable(
                 f"unpacking needs about {needed >> 20} MiB, but containerd's disk can spare "
-                f"{max(0, room.spare) >> 20} MiB above its reserve of {room.min_free >> 20} MiB"
+                f"{max(0, spare) >> 20} MiB above its reserve of {room.min_free >> 20} MiB"
             )
         return found
 
@@ -288,10 +305,14 @@ class Unpacker:
 
     async def inherit(self) -> None:
         """Find the leases of the previous incarnation. They are deleted after INHERITED_SECONDS."""
-        with suppress(ContainerdUnavailable):  # Then they expire.
-            async with self._one_at_a_time, self._connect() as containerd:
+        try:
+            async with self._connect() as containerd:
                 for lease in await containerd.leases(self._settings.node_name):
                     self._discard(lease, INHERITED_SECONDS)
+        except ContainerdUnavailable as error:
+            log.debug("earlier leases are left to expire: %s", error)
+        finally:
+            self._has_inherited.set()
 
     async def run(self) -> None:
         """Renew and delete leases, until cancelled. Without any, this does nothing."""
@@ -312,9 +333,9 @@ class Unpacker:
         now = time.monotonic()
         is_short = room.spare < 0
         due = [lease for lease, at in self._obsolete.items() if is_short or at <= now]
-        if not due and (stopped := self._stopped) is not None:
+        while self._stopped and not due:
+            stopped = self._stopped.pop()
             stopped.plan.needs_bytes = stopped.least_need(room)
-            self._stopped = None
         if is_short and not due and (dispensable := self._most_dispensable()) is not None:
             self._stop(dispensable)
             return
@@ -355,7 +376,7 @@ class Unpacker:
 
     def _stop(self, holding: _Holding) -> None:
         log.warning("containerd's disk fell to its reserve: the snapshots of an image are deleted")
-        self._stopped = holding
+        self._stopped.append(holding)
         self._give_up(lambda one: one is holding)
 
     def _give_up(self, is_chosen: Callable[[_Holding], bool]) -> None:

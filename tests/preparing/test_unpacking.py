@@ -279,6 +279,28 @@ async def test_only_bytes_that_the_pull_has_received_are_requested(
         assert snapshots(containerd) == 2
 
 
+async def test_slow_pull_holds_up_no_other_image_but_keeps_its_room(containerd: Containerd, tmp_path: Path) -> None:
+    containerd.start()
+    async with running(containerd, tmp_path) as node:
+        large = build_image(seed=1, layers=1, layer_size=5 * MIB)
+        node.images.is_being_pulled = True
+        node.images.incomplete.add(large.layers[0])
+        leave(containerd, RESERVE + 30 * MIB, "filler")
+        slow = node.images.add(large)
+        following = asyncio.create_task(node.unpacker.unpack(*slow))
+        await until(lambda: leases(containerd))
+        others = [node.images.add(build_image(seed=2)), node.images.add(build_image(seed=3), "kept")]
+        async with asyncio.timeout(30):
+            await asyncio.gather(*(node.unpacker.unpack(*one) for one in others))
+        with pytest.raises(Unobtainable, match=r"needs about 12 MiB, but containerd's disk can spare \d MiB"):
+            await node.unpacker.unpack(*node.images.add(build_image(seed=4, layers=1, layer_size=3 * MIB)))
+        assert not following.done()
+        node.images.incomplete.clear()
+        await following
+        assert all(node.unpacker.holds(*one) for one in (slow, *others))
+        assert snapshots(containerd) == 5
+
+
 async def test_without_a_pull_in_progress_nothing_is_unpacked_unless_all_layers_arrive(
     containerd: Containerd, tmp_path: Path
 ) -> None:
