@@ -158,6 +158,8 @@ class Keeper:
 
     async def _reach(self, progress: Progress) -> None:
         goal = progress.goal
+        if not progress.is_hashed and (image := self._to_unpack(progress)) is not None:
+            await self._unpacker.take_over(_owner_of(goal), image)  # Upstream and the hashing may take long.
         was_refused = self._is_refused(goal)
         await self._fetch(progress)
         progress.was_refused = was_refused and self._is_refused(goal)

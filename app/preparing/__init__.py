@@ -32,7 +32,7 @@ these states:
                  an hour has passed, or four newer ones wait for a pull      given up
 
 Its lease is deleted when it is given up, and when containerd has pulled it. A restart forgets all versions. The leases
-of the previous incarnation are deleted after two minutes.
+of the previous incarnation are deleted after two minutes. A kept image takes its snapshots over before that.
 
 The modules
 -----------

@@ -26,7 +26,7 @@ from app.containerd.store.snapshots import SNAPSHOTTER, Layer, Snapshots
 from app.content.image_walk import ImageWalk
 from app.content.manifest_document import DOCUMENT_SIZE_MAX, BlobDescriptor, NotAnImage, Platform, children
 from app.content.reference import ImageReference
-from app.errors import DigestMismatch, Unobtainable
+from app.errors import DigestMismatch, PeerdError, Unobtainable
 from app.preparing.formats import needs_links
 from app.preparing.image_copy import Copies, ImageCopy
 from app.preparing.layers import Unsuitable, layers_of, needed_bytes, room_for_snapshots
@@ -42,7 +42,9 @@ WORK_SECONDS = 3600.0
 """The lease of the layers in progress, which cannot be renewed."""
 
 INHERITED_SECONDS = 120.0
-"""How long the leases of an earlier incarnation stay, so that kept images find their snapshots."""
+"""How long the leases of an earlier incarnation stay, so that kept images can take their snapshots over."""
+
+TAKEN_OVER_AT_ONCE = 4
 
 
 @dataclass(frozen=True, slots=True)
@@ -141,10 +143,11 @@ class Unpacker:
         self._has_inherited = asyncio.Event()
         self._one_kept_image = asyncio.Lock()
         self._one_layer = asyncio.Lock()
+        self._taking_over = asyncio.Semaphore(TAKEN_OVER_AT_ONCE)
 
     def holds(self, owner: Owner, image: ImageReference) -> bool:
         """Whether a pull of the image would have nothing to unpack. From memory: it is asked every second."""
-        return self._is_taken_over(owner, image) or any(
+        return self._is_pulled_for(owner, image) or any(
             one.is_complete and (one.owner, one.plan.image) == (owner, image) for one in self._holdings
         )
 
@@ -152,6 +155,24 @@ class Unpacker:
         """Give up the snapshots of an owner, for which no `unpack` may be in progress."""
         self._plans.pop(owner, None)
         self._give_up(lambda one: one.owner == owner)
+
+    async def take_over(self, owner: Owner, image: ImageReference) -> None:
+        """Make `holds` true if the previous incarnation has left all snapshots of an image. It waits for no turn.
+
+        If that fails, they are deleted after INHERITED_SECONDS, and `unpack` makes them again.
+        """
+        await self._has_inherited.wait()
+        if not self._obsolete:
+            return
+        try:
+            async with self._taking_over, self._connect() as containerd:
+                await self._find_folder(containerd)
+                plan = await _plan_of(ImageCopy(self._copies, image), image)
+                if await containerd.unpacked(plan.layers) == len(plan.layers):
+                    self._plans[owner] = plan
+                    (await self._hold(containerd, owner, plan)).is_complete = True
+        except (PeerdError, OSError) as error:
+            log.debug("the snapshots of %s are not taken over: %s", image, error)
 
     async def unpack(self, owner: Owner, image: ImageReference) -> None:
         """Make `holds` true. It may be cancelled. Raises Unsuitable, or another PeerdError if a retry may work."""
@@ -171,7 +192,7 @@ class Unpacker:
             )
             try:
                 await turns.wait(downloads=not owner.is_kept)
-                if not self._is_taken_over(owner, image):
+                if not self._is_pulled_for(owner, image):
                     await self._unpack(containerd, turns, owner, image)
             except (NotAnImage, DigestMismatch) as error:
                 raise Unsuitable(str(error)) from error
@@ -190,11 +211,7 @@ class Unpacker:
         await self._missing(containerd, plan, plan.needs_bytes)  # Without room, a lease would only be deleted again.
         if is_being_deleted:
             raise _DiskShort
-        spare = (await self._room()).spare
-        lease = await containerd.lease(self._settings.node_name, LEASE_SECONDS, plan.layers)
-        holding = _Holding(owner, plan, lease, time.monotonic() + RENEW_SECONDS, spare)
-        self._holdings.append(holding)
-        self._has_leases.set()
+        holding = await self._hold(containerd, owner, plan)
 
         async def is_pulling() -> bool:
             await self._check_room()
@@ -217,6 +234,14 @@ class Unpacker:
         holding.is_complete = True
         plan.needs_bytes = 0
         self._give_up(lambda one: one.owner == owner and one is not holding)
+
+    async def _hold(self, containerd: Snapshots, owner: Owner, plan: _Plan) -> _Holding:
+        spare = (await self._room()).spare
+        lease = await containerd.lease(self._settings.node_name, LEASE_SECONDS, plan.layers)
+        holding = _Holding(owner, plan, lease, time.monotonic() + RENEW_SECONDS, spare)
+        self._holdings.append(holding)
+        self._has_leases.set()
+        return holding
 
     async def _download(self, containerd: Snapshots, copy: ImageCopy, plan: _Plan) -> None:
         for layer in plan.layers[await containerd.unpacked(plan.layers) :]:
@@ -328,7 +353,7 @@ class Unpacker:
                 await asyncio.sleep(1.0)
 
     async def _tend(self, containerd: Snapshots) -> None:
-        self._give_up(lambda one: one.is_complete and self._is_taken_over(one.owner, one.plan.image))
+        self._give_up(lambda one: one.is_complete and self._is_pulled_for(one.owner, one.plan.image))
         room = await self._room()
         now = time.monotonic()
         is_short = room.spare < 0
@@ -370,7 +395,7 @@ class Unpacker:
         if holding.is_complete and await containerd.unpacked(holding.plan.layers) < len(holding.plan.layers):
             self._give_up(lambda one: one is holding)  # The lease had expired, or was deleted.
 
-    def _is_taken_over(self, owner: Owner, image: ImageReference) -> bool:
+    def _is_pulled_for(self, owner: Owner, image: ImageReference) -> bool:
         """Whether the pull that an image was prepared for has happened."""
         return not owner.is_kept and self._is_pulled(image)
 

@@ -3,15 +3,18 @@
 import asyncio
 import random
 from collections.abc import Awaitable, Callable
-from unittest.mock import MagicMock
+from unittest.mock import AsyncMock, MagicMock
 
 import pytest
 
 from app.concurrency.tasks import RESTART_SECONDS, Tasks
 from app.content.reference import parse_reference
 from app.errors import NotCached, UpstreamUnavailable
+from app.keeping.formats import Holding
 from app.keeping.goal import Goal, Progress
+from app.keeping.holdings import Holdings
 from app.keeping.keeper import Keeper
+from app.preparing.unpacking import Owner
 from tests.support.virtual_time import in_virtual_time
 
 GOAL = Goal(parse_reference("https://files.test/a"))
@@ -54,6 +57,23 @@ async def test_attempt_that_a_defect_has_interrupted_begins_again() -> None:
         kept.reconcile.side_effect = None
         await asyncio.sleep(RESTART_SECONDS + 7)
         assert [one.state for one in keeper.current()] == ["ready"]
+
+
+@in_virtual_time
+async def test_snapshots_are_taken_over_before_upstream_is_asked_and_the_copy_is_hashed() -> None:
+    async def fetch(_progress: Progress) -> None:
+        await asyncio.sleep(3600)
+
+    goal, digest = Goal(parse_reference("reg.test/app:v1"), unpack=True), f"sha256:{'a' * 64}"
+    kept = MagicMock(goals={goal.id: goal}, holdings=Holdings(MagicMock(), {goal.id: Holding(digest, 0.0, {})}))
+    unpacker = MagicMock(holds=lambda *_: False, take_over=AsyncMock())
+    keeper = Keeper(kept, fetch, unpacker, is_refused=lambda _goal: False, interval_seconds=60, rng=random.Random(1))
+    async with Tasks() as tasks:
+        tasks.create_task(keeper.run(), name="kept goals")
+        await asyncio.sleep(1)
+    unpacker.take_over.assert_awaited_once_with(
+        Owner(goal.id, is_kept=True), parse_reference(f"reg.test/app:v1@{digest}")
+    )
 
 
 @in_virtual_time
