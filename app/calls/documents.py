@@ -314,12 +314,17 @@ class GoalQuestion(Document):
 
 @dataclass(frozen=True, slots=True)
 class GoalReports(Document):
-    """The goals of one node and its `KeptList.faults`; or the result of a check, with the parts of a deleted image."""
+    """The goals of one node and its `KeptList.faults`; or the result of a check, with the parts of a deleted image.
+
+    Attributes:
+        replaced_bytes: as in `KeptList`. Nodes up to 0.5.0 send none.
+    """
 
     goals: Sequence[GoalReport] = ()
     faults: Sequence[str] = ()
     is_at_upstream: bool = False
     deleted: Sequence[str] = ()
+    replaced_bytes: dict[str, Count] = field(default_factory=dict)
 
 
 @dataclass(frozen=True, slots=True)

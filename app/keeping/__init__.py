@@ -72,8 +72,10 @@ Its bytes then become ordinary cached content, which may be evicted.
     its tag has moved            When the new version is complete here. If both do not fit, before that download, but
                                  only if upstream has just shown all of the new one. If the download then fails, the old
                                  version returns, unless some of it was evicted.
-    its entry has left the list  When each remaining entry of its repository has a holder, so a typo loses nothing.
-                                 Never while the list is unreadable or has an invalid entry.
+    its entry has left the list  When its replacement has a holder, so a typo loses nothing. That is the entry of its
+                                 repository which the same edit added; in doubt, and after a restart, all entries of its
+                                 repository. At once if there is none. It also makes room as above, for any new version
+                                 of its repository. Never while the list is unreadable or has an invalid entry.
     it is spare                  When another holder has confirmed its copy.
     the disk is short            At once if upstream has all of it. In an outage, only if another holder confirms its
                                  copy. Never if upstream has deleted it or refuses this node.
@@ -81,7 +83,8 @@ Its bytes then become ordinary cached content, which may be evicted.
 The modules
 -----------
 
-    the list       `entries` parses it, `following` reads it, `kept_list` makes goals of it, and `placement` ranks nodes
+    the list       `entries` parses it, `following` reads it, `kept_list` makes goals of it, `placement` ranks nodes,
+                   and `edits` says which entry replaces which
     attempts       `keeper` is the loop, and `fetcher` one attempt; `kinds` has images, models and files
     copies         `holdings` protects them, and `releases` gives them up
     other nodes    `versions` asks holders, and `parts` upstream on their behalf; `overview` reports

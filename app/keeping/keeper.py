@@ -180,7 +180,7 @@ class Keeper:
     # What other nodes learn
 
     def _statements(self) -> Iterable[str]:
-        if self._progress:
+        if self._progress or any(self._holdings):
             yield from (Statement.GOALS, Statement.VERSIONS)
             yield from (Statement.PLATFORM, Statement.PLATFORM.about(str(Platform.here())))
         for identity in self._holdings:

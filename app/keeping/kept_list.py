@@ -9,10 +9,11 @@ from app.calls.facts import Facts
 from app.content.location import ManifestInRegistry
 from app.content.names import Name
 from app.content.reference import ImageReference, Reference
+from app.keeping.edits import Edits
 from app.keeping.entries import ListEntry
 from app.keeping.formats import Holding, Statement, changes_of, id_of_list, older_id_of_list, ranked
 from app.keeping.goal import Goal
-from app.keeping.holdings import Holdings
+from app.keeping.holdings import Holdings, parts_of
 from app.keeping.placement import Placement, View
 
 SPREAD_SECONDS = 120.0
@@ -58,6 +59,7 @@ class KeptList:
         self.labels: Mapping[str, str] | None = labels
         self._scope_of = scope_of
         self._grace_seconds = grace_seconds
+        self._edits = Edits()
         self._placements: dict[str, Placement] = {}
         self._started_at = asyncio.get_running_loop().time()
         self._due_at = self._started_at
@@ -115,8 +117,8 @@ class KeptList:
         copies = max(one.copies or 1 for one in self.entries_of(goal.id))
         return len(self.holders(goal, version) - {self.facts.me}) >= copies
 
-    def _unlisted(self) -> set[str]:
-        return set(self.holdings) - self._by_goal.keys()
+    def _unlisted(self) -> dict[str, Holding]:
+        return {one: held for one in self.holdings if one not in self._by_goal and (held := self.holdings.get(one))}
 
     def _heirs(self, goal_id: str) -> list[Goal]:
         """The entries that may be edits of an unlisted holding, and whose content no node holds yet."""
@@ -127,12 +129,28 @@ class KeptList:
             of_other_platforms = self.holders(goal, held.version) - self.holders(goal, held.content)
             return bool(self.holders(goal) - of_other_platforms)
 
-        return [goal for goal in self.listed() if held.subject in (None, goal.subject) and not is_held(goal)]
+        related = (goal for goal in self.listed() if held.subject in (None, goal.subject))
+        return [goal for goal in related if self._edits.may_replace(goal_id, goal.id) and not is_held(goal)]
+
+    def replaced_bytes(self) -> dict[str, int]:
+        """By the ID of a listed goal, the size of the unlisted holdings that wait until it has a holder."""
+        waiting: defaultdict[str, list[Holding]] = defaultdict(list)
+        for old_id, held in self._unlisted().items():
+            for goal in self._heirs(old_id):
+                waiting[goal.id].append(held)
+        return {goal_id: sum(parts_of(holdings).values()) for goal_id, holdings in waiting.items()}
 
     def predecessors(self, goal: Goal) -> set[str]:
-        """The holdings that a new version of a goal replaces: its own, and unlisted ones that wait only for it."""
-        unlisted = self._unlisted() if self.is_complete else ()
-        return {goal.id, *(one for one in unlisted if [heir.id for heir in self._heirs(one)] == [goal.id])}
+        """The holdings that may make room for a new version of a goal: its own, and replaced ones of its repository.
+
+        One that upstream has deleted may be the last copy. It gives way only if it waits for no other goal.
+        """
+        found = {goal.id}
+        for old_id, held in self._unlisted().items() if self.is_complete else ():
+            is_dispensable = held.subject == goal.subject and not held.is_deleted
+            if is_dispensable or [heir.id for heir in self._heirs(old_id)] == [goal.id]:
+                found.add(old_id)
+        return found
 
     def undecided(self, others: Iterable[str]) -> frozenset[str]:
         """The nodes that may yet find that an entry is for them. A list spreads while it is new to any node."""
@@ -252,6 +270,7 @@ class KeptList:
         self.is_complete = is_complete
         self._due_at = 0.0
         self._index(entries)
+        self._edits.note(before, self._by_goal, set(self.holdings))
         changed = {one for one, same in self._by_goal.items() if one in still_new or same != before.get(one)}
         self._lately_changed = changed if now < self._spread_at else set()
         self._identify(entries)

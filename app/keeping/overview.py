@@ -1,6 +1,7 @@
 """Shows what is kept or prepared, on how many of the wanted nodes, and why not: for the API and for metrics."""
 
 import asyncio
+import math
 from collections import Counter, defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
@@ -59,7 +60,9 @@ class Overview:
     def own(self) -> GoalReports:
         """The goals of this node."""
         reports = [*map(self._report_prepared, self._preparer.current()), *map(self._report, self._keeper.current())]
-        return GoalReports(goals=reports, faults=list(self._kept.faults.values()))
+        return GoalReports(
+            goals=reports, faults=list(self._kept.faults.values()), replaced_bytes=self._kept.replaced_bytes()
+        )
 
     async def answer(self, question: GoalQuestion) -> GoalReports:
         """Answer another node."""
@@ -96,6 +99,7 @@ class Overview:
             entries = self._kept.entries_of(identity)
             if wanted is None or wanted in _aliases(entries, by_node):
                 row = _row(identity, self._name(entries, by_node), entries, by_node, undecided, self._kept)
+                row = _with_replaced(row, answered)
                 is_unknown = row.reason == "kept" and self._kept.is_outdated(identity)
                 rows.append(_waiting_for(self._facts.me, row) if is_unknown else row)
         silent = sorted(answers.keys() - answered.keys())
@@ -309,6 +313,16 @@ def _grouped_remarks(
         GoalRemark(state=state, why=why, count=len(nodes), names=sorted(nodes)[:MISSING_NAMES_MAX])
         for (state, why), nodes in sorted(groups.items(), key=lambda group: -len(group[1]))[:MISSING_NAMES_MAX]
     ]
+
+
+def _with_replaced(row: GoalStatus, answers: Mapping[str, GoalReports]) -> GoalStatus:
+    """Add a remark on the versions that have left the list, and stay kept until this goal has a holder."""
+    sizes = {node: answer.replaced_bytes[row.id] for node, answer in answers.items() if row.id in answer.replaced_bytes}
+    if not sizes:
+        return row
+    why = f"replaced versions ({math.ceil(max(sizes.values()) / 2**20)} MiB) stay kept until this entry has a holder"
+    remark = GoalRemark(state="waiting", why=why, count=len(sizes), names=sorted(sizes)[:MISSING_NAMES_MAX])
+    return row.model_copy(update={"remarks": [*row.remarks[: MISSING_NAMES_MAX - 1], remark]})
 
 
 def _waiting_for(node: str, row: GoalStatus) -> GoalStatus:

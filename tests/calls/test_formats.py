@@ -164,7 +164,7 @@ DOCUMENTS: list[tuple[Document, dict[str, Any]]] = [
     ),
     (documents.GoalQuestion("id", checks=True, part="part"), {"goal": "id", "checks": True, "part": "part"}),
     (
-        documents.GoalReports([GOAL], ["fault"], is_at_upstream=True, deleted=["part"]),
+        documents.GoalReports([GOAL], ["fault"], is_at_upstream=True, deleted=["part"], replaced_bytes={"id": 3}),
         {
             "goals": [
                 {
@@ -188,6 +188,7 @@ DOCUMENTS: list[tuple[Document, dict[str, Any]]] = [
             "faults": ["fault"],
             "is_at_upstream": True,
             "deleted": ["part"],
+            "replaced_bytes": {"id": 3},
         },
     ),
     (documents.ReplacedFile("abcd", "url:1"), {"name": "abcd", "key": "url:1"}),

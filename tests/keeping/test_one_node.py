@@ -163,6 +163,23 @@ def test_reasons_are_named(node: Node, config: Path, images: GatedRegistry) -> N
     assert node.metric("peerd_kept_only_in_cluster") == images.copies_of(large) == 0
 
 
+def test_replaced_version_is_shown_and_makes_room(node: Node, config: Path, images: GatedRegistry) -> None:
+    for tag in ("1", "2"):
+        images.push("released", tag, image(tag, [layer(f"released {tag}", 13 * MIB)]))
+    first, second, cuda = (f"{NAME}/released:{tag}" for tag in ("1", "2", "cuda"))
+    write_list(config, [first])
+    wait(node, first)
+    for_empty_pool = {"image": cuda, "nodeSelector": {"pool": "empty"}}
+    write_list(config, [for_empty_pool])
+    remark = "replaced versions (14 MiB) stay kept until this entry has a holder"
+    node.program.wait_until(lambda: remark in reasons(node, cuda), "showing the replaced version")
+
+    write_list(config, [for_empty_pool, second])
+
+    wait(node, second)
+    assert "replaced" not in reasons(node, cuda)
+
+
 def test_damaged_chunk_is_repaired_after_a_start(node: Node, config: Path, images: GatedRegistry) -> None:
     built, name = pushed(images, "damaged", 3 * MIB), f"{NAME}/damaged:1"
     write_list(config, [name])
