@@ -118,7 +118,8 @@ def application(node: Node) -> FastAPI:
     app = FastAPI(title="peerd", docs_url=None, redoc_url=None, openapi_url=None, redirect_slashes=False)
     app.state.node = node
     for router in routers:
-        app.include_router(router)
+        # `include_router` would analyse all routes again, at the first request, and block the event loop for 0.1 s.
+        app.router.routes.extend(router.routes)
     for name in node.hubs:
         for route in hub.router.routes:
             # The API description has only the hub named hf. All others have the same routes under their own names.

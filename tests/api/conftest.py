@@ -83,7 +83,7 @@ def faked(document: dict[str, Any]) -> tuple[FastAPI, Handlers]:
         routers = _routers_imported_again()
     application = FastAPI(docs_url=None, redoc_url=None, openapi_url=None, redirect_slashes=False)
     for router in routers:
-        application.include_router(router)
+        application.router.routes.extend(router.routes)  # As app.main does.
     return application, handlers
 
 
