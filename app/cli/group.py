@@ -15,6 +15,7 @@ import click
 
 import app.cli.commands as commands_package
 from app import __version__
+from app.cli.imports import importing
 from app.cli.options import ExampleCommand
 from app.errors import BadRequest, PeerdError
 from app.settings import SettingsError
@@ -39,7 +40,8 @@ class Commands(ExampleCommand, click.Group):
         """Import and return a command, or None if there is none with this name."""
         if cmd_name not in self.list_commands(ctx):
             return None
-        command: click.Command = importlib.import_module(f"{commands_package.__name__}.{cmd_name}").command
+        with importing():
+            command: click.Command = importlib.import_module(f"{commands_package.__name__}.{cmd_name}").command
         command.name = cmd_name
         return command
 

@@ -103,7 +103,10 @@ def _advertise_host(given: dict[str, Any]) -> str:
 class Options(BaseModel):
     """Base of all groups of options."""
 
-    model_config = ConfigDict(frozen=True, extra="forbid", validate_default=True, arbitrary_types_allowed=True)
+    # Only `Settings` is validated, so no command should spend time on building validators for the groups.
+    model_config = ConfigDict(
+        frozen=True, extra="forbid", validate_default=True, arbitrary_types_allowed=True, defer_build=True
+    )
 
 
 class ListenerOptions(Options):

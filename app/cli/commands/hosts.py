@@ -15,8 +15,6 @@ from app.containerd.mirrors import (
     mirror_folder,
     restore_mirrors,
 )
-from app.containerd.store.api import ContainerdUnavailable
-from app.containerd.store.snapshots import Snapshots
 from app.doctor.finding import Severity
 from app.doctor.mirroring import check_config, examine_mirroring, observe_config, observe_containerd, observe_mirroring
 from app.errors import BadRequest, PeerdError
@@ -108,6 +106,10 @@ def show(*, settings: Settings) -> None:
 
 async def _delete_snapshots(settings: Settings) -> None:
     """Delete peerd's leases. A failure is only printed, because they also expire."""
+    # Imported here, because a new node waits for `peerd hosts install`.
+    from app.containerd.store.api import ContainerdUnavailable  # noqa: PLC0415
+    from app.containerd.store.snapshots import Snapshots  # noqa: PLC0415
+
     try:
         async with Snapshots(settings.containerd_socket, settings.containerd_namespace) as containerd:
             for lease in await containerd.leases(None):

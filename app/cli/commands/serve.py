@@ -5,6 +5,7 @@ import sys
 
 import click
 
+from app.cli.imports import importing
 from app.cli.options import SettingsCommand, settings_options
 from app.settings import Settings
 
@@ -29,6 +30,7 @@ def command(settings: Settings) -> None:
     os.environ.setdefault("GRPC_VERBOSITY", "ERROR")
     os.environ.setdefault("GRPC_ENABLE_FORK_SUPPORT", "0")
     # Imported here, so that the help of other commands does not load the web framework and gRPC.
-    from app.main import serve  # noqa: PLC0415
+    with importing():
+        from app.main import serve  # noqa: PLC0415
 
     sys.exit(serve(settings, dict(os.environ)))
