@@ -17,7 +17,7 @@ from peerd_gossip.filters.index import Index
 from peerd_gossip.formats import MemberId
 from peerd_gossip.limits import Limits
 from peerd_gossip.member import Member, MembershipEvent, MemberState, join_address, split_address
-from peerd_gossip.membership.interface import Membership
+from peerd_gossip.membership.interface import Discovery, Membership
 from peerd_gossip.replication.messages import Greeting, Message
 from peerd_gossip.replication.messages import Roster as RosterMessage
 from peerd_gossip.replication.replicator import Replica
@@ -31,6 +31,9 @@ log = logging.getLogger(__name__)
 WATCH_QUEUE_MAX = 10_000
 LEAVE_S_MAX = 1.5  # to send farewells
 PURGE_S = 60.0
+FILTER_S = 1.5
+"""If no filter arrives for this time, the missing ones are not about to: their members have just died, or cannot be
+reached. It covers several push/pulls, and the second that Serf needs to tell a thousand members of a new one."""
 NAMED_MAX = 20
 """If more members change at once, the log has a summary instead of a line for each; 3,000 starting nodes would log nine
 million lines."""
@@ -90,6 +93,7 @@ class Gossip:
         self, config: GossipConfig, membership: Membership, clock: Callable[[], float], rng: random.Random
     ) -> None:
         self._membership = membership
+        self._discovery = membership if isinstance(membership, Discovery) else None
         self._clock = clock
         self._transport = GrpcTransport(self, config.tls)
         self._index = Index(bytes_max=config.index_bytes_max)
@@ -103,6 +107,7 @@ class Gossip:
         self._watchers: set[asyncio.Queue[MembershipEvent]] = set()
         self._wake = asyncio.Event()
         self._changes: list[MembershipEvent] = []  # not yet passed to replication or logged
+        self._filters_due_until = clock()
         self._left = False
         self._is_displaced = False
 
@@ -131,6 +136,27 @@ class Gossip:
     def me(self) -> Member:
         """This member, with the port to which its gossip listener is bound."""
         return self._roster.me
+
+    @property
+    def is_informed(self) -> bool:
+        """Whether `holders` knows what can be known for now.
+
+        False during the first search for members, and while the filters of live members are arriving.
+        """
+        if self._discovery is not None and self._discovery.is_searching:
+            return False
+        self._apply_changes()
+        return not self._replica.missing or self._clock() >= self._filters_due_until
+
+    @property
+    def is_alone(self) -> bool:
+        """Whether no other member is alive, although the list to join has been resolved and searched."""
+        return (self._discovery is None or self._discovery.has_searched_list) and not self._roster.live()
+
+    def expect_member(self) -> None:
+        """Look for new members now, because an unknown node has contacted the application. Returns at once."""
+        if self._discovery is not None:
+            self._discovery.expect_member()
 
     def advertise(self, keys: Iterable[int]) -> None:
         """Add keys that this member holds. Only changes memory; other members learn of them within the interval."""
@@ -295,6 +321,7 @@ class Gossip:
             name = member.name if member else f"{event.member:016x}"
             if event.kind == "learned":
                 log.debug("received the filter of %s", name)
+                self._filters_due_until = self._clock() + FILTER_S
             elif event.kind == "refused":
                 self._refused[event.reason] += 1
                 log.warning(
@@ -313,7 +340,9 @@ class Gossip:
         if not events:
             return
         for event in events:
-            if event.state is not MemberState.ALIVE:
+            if event.state is MemberState.ALIVE:
+                self._filters_due_until = self._clock() + FILTER_S
+            else:
                 self._transport.disconnect(event.member.id)
             if event.state is MemberState.LEFT:
                 self._transport.expect_silence(event.member)

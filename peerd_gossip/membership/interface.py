@@ -2,7 +2,7 @@
 
 from collections.abc import Callable, Mapping
 from contextlib import AbstractAsyncContextManager
-from typing import Protocol
+from typing import Protocol, runtime_checkable
 
 from peerd_gossip.member import Member, MemberState
 from peerd_gossip.replication.messages import Roster
@@ -42,3 +42,19 @@ class Membership(Protocol):
 
         May take a few seconds.
         """
+
+
+@runtime_checkable
+class Discovery(Protocol):
+    """What an engine can offer in addition, so that a new member is useful sooner. Both engines here do."""
+
+    @property
+    def is_searching(self) -> bool:
+        """Whether the first search for members is still running, and may report some in a moment."""
+
+    @property
+    def has_searched_list(self) -> bool:
+        """Whether a search has ended, and the addresses behind all listed names are known."""
+
+    def expect_member(self) -> None:
+        """A node that claims to be a member has contacted this one: look for new members now."""

@@ -11,17 +11,20 @@ last list, which stays valid until the new agent has had time to find all member
 
 import asyncio
 import logging
+import math
 import random
 import time
 from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, suppress
+
+from cachetools import TTLCache
 
 from peerd_gossip._tasks import owned_tasks, sleep_until_set
 from peerd_gossip.errors import SerfError, SerfUnavailable
 from peerd_gossip.formats import SERF_TAGS
 from peerd_gossip.member import Member, MemberState, join_address
 from peerd_gossip.membership.interface import Greeter, Report
-from peerd_gossip.membership.serf_agent import Agent, SerfConfig, agent_running, check_tags
+from peerd_gossip.membership.serf_agent import Agent, SerfConfig, agent_running, check_tags, saved_addresses
 from peerd_gossip.membership.serf_client import SerfClient
 from peerd_gossip.membership.serf_join import JoinList
 from peerd_gossip.membership.serf_rpc import Coordinate, SerfMember
@@ -35,6 +38,15 @@ COORDINATES_VALID_S = 0.02
 COORDINATES_TIMEOUT_S = 3.0
 COORDINATES_AT_ONCE = 32
 """Concurrent requests to the agent. After each batch the event loop can run other tasks."""
+
+EXPECTED_S = 2.0
+EXPECTED_SYNC_S = 0.05
+"""For EXPECTED_S after an unknown node has contacted this one, the agent's counts are checked at this interval."""
+
+LOST_S = 3600.0
+LOST_MAX = 5000
+"""The addresses of failed members are searched for LOST_S, even if they are not listed: they may be behind a partition.
+Serf itself tries one of them every 30 seconds."""
 
 
 class SerfMembership:
@@ -58,8 +70,11 @@ class SerfMembership:
         self._clock = clock
         self._members: dict[str, Member] = {}  # by their name in Serf: members reported alive
         self._addresses: dict[str, str] = {}  # addresses of their agents, for joining them
+        self._lost = TTLCache[str, None](LOST_MAX, LOST_S, clock)  # addresses of agents that have failed
+        self._live_agents: set[str] = set()  # addresses of the agents that ours considers alive, itself included
         self._me: Member | None = None
         self._agent_alone = True  # our agent knows no other live agent
+        self._expected_until = -math.inf
         # Names in Serf of earlier incarnations of this node that Serf still expects to return.
         self._previous: set[str] = set()
         self._coordinates: dict[str, Coordinate] = {}  # by name in Serf
@@ -77,6 +92,7 @@ class SerfMembership:
         del greeter
         check_tags(tags_of(me))
         self._me = me
+        self._addresses = saved_addresses(self._config)
         started: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         async with owned_tasks() as tasks:
             tasks.start(self._keep_running(me, report, started), name="serf membership")
@@ -84,12 +100,24 @@ class SerfMembership:
             yield
 
     def heard_from(self, member: Member) -> None:
-        """An unknown member contacted this node.
-
-        The agent may know it already, before its event arrives: read the list at once.
-        """
+        """Look for this member if it is unknown."""
         if member not in self._members.values():
-            self._sync_now.set()
+            self.expect_member()
+
+    def expect_member(self) -> None:
+        """Read the list at once, and when it changes: the agent knows a member up to three seconds before its event."""
+        self._expected_until = self._clock() + EXPECTED_S
+        self._sync_now.set()
+
+    @property
+    def is_searching(self) -> bool:
+        """See `Discovery`."""
+        return not self._nodes.attempts and not self._nodes.listed.is_overdue
+
+    @property
+    def has_searched_list(self) -> bool:
+        """See `Discovery`."""
+        return self._nodes.attempts > 0 and self._nodes.listed.is_complete
 
     def is_still_here(self, member: Member) -> None:
         """Does nothing, because the agent has its own failure detection."""
@@ -218,7 +246,7 @@ class SerfMembership:
             started.set_result(None)
         async with self._connect() as listening, self._connect() as joining, owned_tasks() as tasks:
             tasks.start(self._events(listening, me, report), name="serf events")
-            tasks.start(self._keep_joining(joining), name="serf join")
+            tasks.start(self._keep_joining(joining, me, report), name="serf join")
             while True:
                 self._sync_now.clear()
                 await self._keep_tags(client, me)
@@ -239,7 +267,8 @@ class SerfMembership:
     async def _wait_for_change(self, client: SerfClient, counts: object, *, until: float) -> None:
         """Wait until the agent's counts or tags change, a read of the list is requested, or `until` is reached."""
         while self._clock() < until and not self._sync_now.is_set():
-            await sleep_until_set(self._sync_now, min(self._config.timing.sync_s, until - self._clock()))
+            pause = EXPECTED_SYNC_S if self._clock() < self._expected_until else self._config.timing.sync_s
+            await sleep_until_set(self._sync_now, min(pause, until - self._clock()))
             if await _counts(client) != counts:
                 return
 
@@ -256,7 +285,9 @@ class SerfMembership:
         listed = await client.members()
         for member in listed:
             self._report(member, me, report)
-        alone = sum(member.status == "alive" for member in listed) <= 1
+        live = [member for member in listed if member.status == "alive"]
+        self._live_agents = {join_address(member.address, member.port) for member in live}
+        alone = len(live) <= 1
         if alone and not self._agent_alone:
             self._join_now.set()
         self._agent_alone = alone
@@ -290,34 +321,42 @@ class SerfMembership:
         known = self._members.pop(seen.name, None) if seen.status != "leaving" else None
         if known == me:
             self._sync_now.set()  # Our agent has lost our tags.
+        elif known is not None and seen.status == "failed":
+            self._lost[join_address(seen.address, seen.port)] = None
+            report(known, MemberState.FAILED)
         elif known is not None:
-            # The agent is alive but has lost its tags: peerd has left, and the agent stays.
-            report(known, MemberState.FAILED if seen.status == "failed" else MemberState.LEFT)
+            report(known, MemberState.LEFT)  # Also if the agent is alive without tags: peerd has left, and it stays.
 
     # Joining
 
-    async def _keep_joining(self, client: SerfClient) -> None:
-        """Join other nodes, again whenever all are lost, and remove earlier incarnations of this node from Serf."""
-        pause = self._config.timing.join_s
-        merge_at = self._clock() + self._config.timing.merge_s
+    async def _keep_joining(self, client: SerfClient, me: Member, report: Report) -> None:
+        """Join the nodes that the agent does not know, and remove earlier incarnations of this node from Serf."""
+
+        async def read_group() -> set[str]:
+            await self._sync(client, me, report, settled=False)
+            return self._live_agents
+
+        timing = self._config.timing
+        pause = timing.join_s
+        join_at = self._clock()
         while True:
             self._join_now.clear()
-            if self._agent_alone or self._clock() >= merge_at:
-                known = {self._addresses[name] for name in self._members if name in self._addresses}
-                joined = await self._nodes.join_some(
-                    client, known=set() if self._agent_alone else known, former=set(self._addresses.values())
-                )
-                merge_at = self._clock() + self._config.timing.merge_s
-                lost = self._agent_alone and not joined
-                pause = min(pause * 2, self._config.timing.join_s * 10) if lost else self._config.timing.join_s
-                if joined:
-                    self._sync_now.set()
+            if self._agent_alone or self._clock() >= join_at:
+                former = {*self._lost, *self._addresses.values()} if self._agent_alone else set(self._lost)
+                await self._nodes.join_some(client, group=self._live_agents, former=former, read_group=read_group)
+                # The first attempt is in a hurry, and other nodes may be starting with this one.
+                if self._agent_alone or self._nodes.attempts == 1:
+                    join_at = self._clock() + pause
+                    pause = min(pause * 2, timing.join_s * 10)
+                else:
+                    join_at = self._clock() + min(timing.group_merge_s * len(self._live_agents), timing.merge_s)
+                    pause = timing.join_s
             while self._previous:
                 name = self._previous.pop()
                 log.info("removing the earlier incarnation %s from Serf", name)
                 with suppress(SerfError):
                     await client.force_leave(name)
-            await sleep_until_set(self._join_now, pause if self._agent_alone else merge_at - self._clock())
+            await sleep_until_set(self._join_now, join_at - self._clock())
 
 
 async def _counts(client: SerfClient) -> Mapping[str, str]:

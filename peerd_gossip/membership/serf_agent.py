@@ -68,6 +68,8 @@ class SerfTiming:
     merge_s: float = 30.0
     """Time between two attempts to join a listed address where no known member is. Agents that started together, or on
     two sides of a partition, may have formed separate groups, and Serf itself never searches outside its own group."""
+    group_merge_s: float = 5.0
+    """The agents of a small group make these attempts more often, so that the group makes one in this time."""
     leave_s: float = 5.0
 
 
@@ -81,8 +83,8 @@ class SerfConfig:
     """
 
     join: Sequence[str] = ()
-    """`host:port` of other agents' bind addresses (default port: 7946). Names are resolved, and a few addresses tried
-    at a time."""
+    """`host:port` of other agents' bind addresses (default port: 7946). Names are resolved. Most addresses may be
+    dead."""
     bind: str = "0.0.0.0:7946"
     advertise: str | None = None
     """`host:port` at which others reach the agent. Without a port Serf advertises 7946, whatever `bind` says."""
@@ -133,6 +135,25 @@ def check_tags(tags: Mapping[str, str]) -> None:
         raise MembershipError(
             f"this member's addresses, zone and version take {size} bytes as Serf tags; the limit is {TAG_BYTES_MAX}"
         )
+
+
+def saved_addresses(config: SerfConfig) -> dict[str, str]:
+    """Return the addresses of the agents that were alive when ours last ran, by name.
+
+    The agent rejoins them by itself, but one after the other, and waits ten seconds for each dead one.
+    """
+    addresses: dict[str, str] = {}
+    if config.state is None or config.rpc_addr is not None:
+        return addresses
+    with suppress(OSError):
+        for line in (config.state / SNAPSHOT).read_text("utf-8", "replace").splitlines():
+            match line.split():
+                case ["alive:", name, address]:
+                    with suppress(ValueError):  # The last line may be incomplete.
+                        addresses[name] = join_address(*split_address(address))
+                case ["not-alive:", name]:
+                    addresses.pop(name, None)
+    return addresses
 
 
 def forget_names(snapshot: Path, prefix: str) -> None:

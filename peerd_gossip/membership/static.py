@@ -3,13 +3,15 @@
 Each member greets every other about once a second, less often if that one sends messages anyway. With n² greetings this
 suits a laptop, tests and up to a few dozen nodes. One reachable address in the list is enough, because the answer lists
 all other members. Names are resolved again every ten seconds, so a Kubernetes headless service also works.
+
+A round of greetings lasts as long as its slowest one. So a node that is alone also searches the whole list outside the
+rounds, and new members are greeted at once.
 """
 
 import asyncio
 import logging
 import math
 import random
-import socket
 import time
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import asynccontextmanager
@@ -17,8 +19,9 @@ from dataclasses import dataclass
 
 from peerd_gossip._tasks import OwnedTasks, owned_tasks, sleep_until_set
 from peerd_gossip.errors import MessageRefused, PeerUnavailable
-from peerd_gossip.member import Member, MemberState, join_address, split_address
+from peerd_gossip.member import Member, MemberState
 from peerd_gossip.membership.interface import Greeter, Report
+from peerd_gossip.membership.search import CONNECT_S, FIRST_CONNECT_S, ListedAddresses, Probe, Search, probe
 
 log = logging.getLogger(__name__)
 
@@ -26,6 +29,7 @@ SEEDS_AT_ONCE = 5  # addresses without a known member to greet in each round, ch
 GONE_AT_ONCE = 5  # failed members to greet in each round: hundreds of them would delay the greetings of live ones
 GREETINGS_AT_ONCE = 32
 CANDIDATES_MAX = 1000
+SEARCHES_MAX = 5  # in a row: the first node that responds may be new itself, and know no others
 
 
 @dataclass(frozen=True, slots=True)
@@ -65,17 +69,20 @@ class StaticMembership:
         timing: StaticTiming | None = None,
         clock: Callable[[], float] = time.monotonic,
         rng: random.Random | None = None,
+        probe: Probe = probe,
     ) -> None:
         """`join` lists gossip listeners as `host:port`.
 
         A host is an address or a DNS name. With an empty list, this node waits for others.
         """
-        self._join = [split_address(address) for address in join]
+        self._listed = ListedAddresses(join, clock)
+        self._probe = probe
+        self._has_searched = False
         self._timing = timing or StaticTiming()
         self._clock = clock
         self._rng = rng or random.Random()  # noqa: S311  no secret depends on it
         self._known: dict[str, _Known] = {}
-        self._seeds: dict[tuple[str, int], list[str]] = {}  # the latest addresses of each list entry
+        self._first_greetings: dict[str, asyncio.Task[None]] = {}  # in progress, by name
         self._own_addresses: set[str] = set()  # addresses that turned out to be this node
         self._wake = asyncio.Event()
         self._me: Member | None = None
@@ -90,10 +97,27 @@ class StaticMembership:
         self._me = me
         self._greeter = greeter
         self._report = report
-        async with owned_tasks() as self._tasks:
-            self._tasks.start(self._resolve(), name="addresses of the list")
-            self._tasks.start(self._rounds(me), name="static membership")
-            yield
+        async with owned_tasks() as tasks:
+            self._tasks = tasks
+            tasks.start(self._resolve(me), name="addresses of the list")
+            tasks.start(self._rounds(me), name="static membership")
+            try:
+                yield
+            finally:
+                self._tasks = None
+
+    @property
+    def is_searching(self) -> bool:
+        """See `Discovery`."""
+        return not self._has_searched and not self._listed.is_overdue
+
+    @property
+    def has_searched_list(self) -> bool:
+        """See `Discovery`."""
+        return self._has_searched and self._listed.is_complete
+
+    def expect_member(self) -> None:
+        """Does nothing, because a new member greets every other one."""
 
     def heard_from(self, member: Member) -> None:
         """Greet a new member or incarnation at once; it counts as alive when it answers."""
@@ -101,9 +125,9 @@ class StaticMembership:
         known = self._known.get(member.name)
         if known is not None and not known.alive and member.life < known.member.life:
             known.claim = member  # Its clock was set back, and it has lost its previous incarnation number.
-            self._wake.set()
+            self._greet_now(member.name)
         elif self._add_known(member):
-            self._wake.set()
+            self._greet_now(member.name)
 
     def is_still_here(self, member: Member) -> None:
         """The next round can skip this member."""
@@ -116,6 +140,7 @@ class StaticMembership:
         if self._tasks is None:
             return
         self._tasks.cancel()  # a greeting after the goodbye would look like a return
+        self._tasks = None
         recent = self._clock() - self._timing.failed_after_s
         # Members greeted recently know this one, even if their answer has not arrived yet.
         receivers: dict[str, str | None] = {
@@ -164,31 +189,53 @@ class StaticMembership:
                 due.append(known)
         return due + self._rng.sample(gone, min(GONE_AT_ONCE, len(gone)))
 
-    async def _resolve(self) -> None:
-        """Resolve the list periodically.
+    async def _resolve(self, me: Member) -> None:
+        """Resolve the list periodically, and search it at the start and while this node is alone.
 
         This is a separate task, because without a name server each query takes longer than `failed_after_s`.
         """
-        loop = asyncio.get_running_loop()
         while True:
             self._own_addresses.clear()  # Another node may have one of our addresses by now.
-            for host, port in self._join:
-                try:
-                    found = await loop.getaddrinfo(host, port, type=socket.SOCK_STREAM)
-                except (OSError, UnicodeError) as error:  # UnicodeError: not a valid host name
-                    log.warning("%s cannot be resolved (%s); trying again in %s s", host, error, self._timing.resolve_s)
-                    continue
-                seeds = list(dict.fromkeys(join_address(str(address[0]), port) for *_, address in found))
-                if seeds != self._seeds.get((host, port)):
-                    self._seeds[host, port] = seeds
-                    self._wake.set()
+            await self._listed.resolve()
+            if not self._has_searched or not any(known.alive for known in self._known.values()):
+                await self._search(me)
+                self._has_searched = True
             await asyncio.sleep(self._timing.resolve_s)
 
-    def _seeds_to_greet(self) -> list[str]:
+    async def _search(self, me: Member) -> None:
+        """Find listed nodes that this one does not know, and greet the members that they know."""
+        tried = {me.gossip_addr}
+        for _ in range(SEARCHES_MAX):
+            seeds = [seed for seed in self._unknown_seeds() if seed not in tried]
+            search = Search(connect_s=CONNECT_S if self._has_searched else FIRST_CONNECT_S, probe=self._probe)
+            if (address := await search.first(seeds[:CANDIDATES_MAX])) is None:
+                break
+            await self._greet_seed(address, me)
+            tried |= {address, *search.failures}
+            tried |= {self._known[name].member.gossip_addr for name in self._first_greetings.keys() & self._known}
+        # Some of these members may have just died. The others answer at about the same time.
+        if self._first_greetings and not any(known.alive for known in self._known.values()):
+            await asyncio.wait(self._first_greetings.values(), return_when=asyncio.FIRST_COMPLETED)
+        if self._first_greetings:
+            await asyncio.wait(self._first_greetings.values(), timeout=FIRST_CONNECT_S)
+
+    def _unknown_seeds(self) -> list[str]:
+        """Return the listed addresses without a live member, in random order."""
         known = {known.member.gossip_addr for known in self._known.values() if known.alive}
-        every = dict.fromkeys(seed for seeds in self._seeds.values() for seed in seeds)
-        seeds = [seed for seed in every if seed not in known and seed not in self._own_addresses]
-        return self._rng.sample(seeds, min(SEEDS_AT_ONCE, len(seeds)))
+        seeds = [seed for seed in self._listed if seed not in known and seed not in self._own_addresses]
+        return self._rng.sample(seeds, len(seeds))
+
+    def _seeds_to_greet(self) -> list[str]:
+        return self._unknown_seeds()[:SEEDS_AT_ONCE]
+
+    def _greet_now(self, name: str) -> None:
+        """Greet a new member or incarnation without waiting for the end of a round."""
+        if name in self._first_greetings:
+            self._wake.set()
+        elif self._tasks is not None:
+            task = self._tasks.start(self._greet_member(self._known[name]), name=f"first greeting of {name}")
+            self._first_greetings[name] = task
+            task.add_done_callback(lambda _: self._first_greetings.pop(name))
 
     async def _greet(self, address: str, name: str | None) -> Sequence[tuple[Member, MemberState]]:
         try:
@@ -229,13 +276,13 @@ class StaticMembership:
             if state is not MemberState.ALIVE:
                 continue
             if self._add_known(member):
-                self._wake.set()
+                self._greet_now(member.name)
             elif (known := self._known.get(member.name)) is not None and not known.alive:
                 # Others consider it alive: greet it in the next round instead of waiting for its random turn.
                 self.is_still_here(member)
 
     def _add_known(self, member: Member) -> bool:
-        """Greet this member in the next round. Returns False if it is already known or the list is full."""
+        """Note a member to greet. Returns False if it is already known or the list is full."""
         if self._me is not None and member.name == self._me.name:
             if member.life > self._me.life:
                 self._report(member, MemberState.ALIVE)  # Another node with this node's name; it is refused.

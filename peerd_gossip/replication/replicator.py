@@ -43,6 +43,8 @@ from peerd_gossip.replication.rumours import Partners, RumourQueue
 from peerd_gossip.replication.store import Store
 from peerd_gossip.replication.versions import VersionVector
 
+UNANSWERED_MAX = 256
+
 
 class Event(NamedTuple):
     """A member's whole filter was received, its filter was set aside for `reason`, or the member said farewell."""
@@ -95,6 +97,7 @@ class Replica:
         # Members that are not live: their last stamp, and how long to keep it.
         self._hidden: dict[MemberId, tuple[Stamp, float]] = {}
         self._departed = FIFOCache[MemberId, None](max(self._limits.departed, 1))
+        self._unanswered = FIFOCache[MemberId, None](UNANSWERED_MAX)  # They sent a message before they were live.
         self._partners = Partners(self._limits.partners, rng)
         self._rumours = RumourQueue(self._limits.rounds)
         # Early deltas, with their sender and the time until which they wait.
@@ -139,8 +142,9 @@ class Replica:
         self._partners.keep(self._live, self._others)
         for member in sorted(joined):
             # A few members start a push/pull with a new member at once and spread the news. In a small cluster all
-            # members do.
-            if self._rng.random() < 8 / len(self._others):
+            # members do. So does one that the new member has asked too early, because it waits for its first filters.
+            if self._rng.random() < 8 / len(self._others) or member in self._unanswered:
+                self._unanswered.pop(member, None)
                 self._outbox.append((member, Digest(self.versions.sums())))
         if joined:
             self._soon_s = self._limits.exchange_soon_s
@@ -187,6 +191,7 @@ class Replica:
         """
         if sender not in self._live or self._leaving:
             self.counters.from_unknown += 1
+            self._unanswered[sender] = None
             return
         match message:
             case Rumours(deltas, haves):

@@ -9,7 +9,9 @@ import itertools
 import json
 import os
 import random
+import re
 import signal
+import socket
 import subprocess
 import sys
 import textwrap
@@ -32,6 +34,7 @@ from peerd_gossip import (
     key_hash,
     read_key,
 )
+from peerd_gossip.membership.search import probe
 from peerd_gossip.membership.serf_agent import SerfTiming
 from peerd_gossip.membership.serf_client import SerfClient
 from tests.gossip.nodes import alive, refused
@@ -109,6 +112,59 @@ async def test_nodes_find_each_other_from_one_join_address(hosts: Iterator[str])
         assert a.member("c") == c.me, "tags carry addresses, zone and version"
         round_trips = await until(a.round_trips, holds=lambda found: found.keys() == {"b", "c"}, seconds=240)
         assert all(0 <= seconds < 60 for seconds in round_trips.values()), "the unit is seconds, not nanoseconds"
+
+
+@pytest.fixture
+def dead(hosts: Iterator[str]) -> Iterator[list[str]]:
+    """Hosts whose agent's port is silent, because its queue of connections is full. One is frozen: it accepts."""
+    with contextlib.ExitStack() as stack:
+        frozen, *silent = found = list(itertools.islice(hosts, 40))
+        stack.enter_context(socket.create_server((frozen, 7946)))
+        for host in silent:
+            stack.enter_context(socket.create_server((host, 7946), backlog=0))
+            stack.enter_context(socket.create_connection((host, 7946)))
+        yield found
+
+
+def joins(caplog: pytest.LogCaptureFixture) -> list[str]:
+    """The addresses that agents were asked to join, according to their logs."""
+    return [found[1] for line in caplog.messages if (found := re.search(r"agent: joining: \[(.*)\]", line))]
+
+
+async def test_agent_joins_only_live_addresses_at_its_start_and_after_a_restart(
+    hosts: Iterator[str], dead: list[str], caplog: pytest.LogCaptureFixture
+) -> None:
+    caplog.set_level("DEBUG", "peerd_gossip")
+    seed, host = next(hosts), next(hosts)
+    async with node(seed, name="a") as a:
+        a.advertise([BLOB])
+        async with node(host, *dead, seed, name="b") as b:
+            assert not b.is_informed
+            await until(lambda: b.holders(BLOB) == [a.me] and b.is_informed)
+            await until(lambda: joins(caplog) == [f"{seed}:7946"])
+            [pid] = agents_at(host)
+            os.kill(pid, signal.SIGKILL)
+            await until(lambda: joins(caplog) == [f"{seed}:7946"] * 2)
+
+
+async def test_probed_agent_logs_nothing(hosts: Iterator[str], caplog: pytest.LogCaptureFixture) -> None:
+    """Also if the probe is cancelled, at any stage."""
+    caplog.set_level("DEBUG", "peerd_gossip")
+    host = next(hosts)
+    async with node(host, name="a"):
+        for steps in range(20):
+            probing = asyncio.create_task(probe(f"{host}:7946", lambda: None))
+            for _ in range(steps):
+                await asyncio.sleep(0)
+            probing.cancel()
+            await asyncio.wait([probing])
+            await probe(f"{host}:7946", lambda: None)
+        _, writer = await asyncio.open_connection(host, 7946)
+        with contextlib.closing(writer):
+            writer.write(b"?")  # An error that is logged, so that all lines before it have been read.
+            await until(lambda: "memberlist:" in caplog.text)
+        [line] = [line for line in caplog.messages if "memberlist:" in line]
+        assert "not encrypted" in line
 
 
 async def test_leaving_node_is_removed_within_two_seconds(hosts: Iterator[str], timed: Timed) -> None:

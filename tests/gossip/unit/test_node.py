@@ -4,10 +4,15 @@ from __future__ import annotations
 
 import logging
 import random
+from types import SimpleNamespace
 
 import pytest
 
 from peerd_gossip import Gossip, GossipConfig, Limits, Member, MemberState, StaticMembership
+from peerd_gossip.node import FILTER_S
+from peerd_gossip.replication.messages import Answer, Stamp
+from peerd_gossip.replication.store import image_of
+from tests.support.clock import Clock
 
 
 def new_gossip(*, interval_s: float | None = None, limits: Limits | None = None) -> Gossip:
@@ -47,3 +52,46 @@ def test_interval_of_the_limits_applies_unless_the_configuration_has_its_own() -
     limits = Limits(interval_s=0.05)
     gossips = new_gossip(), new_gossip(limits=limits), new_gossip(limits=limits, interval_s=0.1)
     assert [gossip._replica._limits.interval_s for gossip in gossips] == [0.2, 0.05, 0.1]
+
+
+class NewNode:
+    """A node whose first search has ended, and has found these members."""
+
+    def __init__(self, *others: Member) -> None:
+        self.clock = Clock()
+        self.engine = SimpleNamespace(is_searching=False, has_searched_list=True, expect_member=lambda: None)
+        self.engine.is_still_here = lambda _member: None
+        config = GossipConfig(Member("me", 1, "127.0.0.1:1", "127.0.0.1:2"), "127.0.0.1:0")
+        self.gossip = Gossip(config, self.engine, self.clock, random.Random(1))
+        for other in others:
+            self.gossip._report(other, MemberState.ALIVE)
+
+    def receive_filter(self, member: Member) -> None:
+        self.gossip.on_message(Answer(filters=(image_of(Stamp(member.id, 1, 0), [], 10),)), member.id)
+        self.gossip._handle_events()
+
+
+def test_lone_node_is_informed_when_its_search_has_ended() -> None:
+    node = NewNode()
+    assert (node.gossip.is_informed, node.gossip.is_alone) == (True, True)
+    node.engine.is_searching, node.engine.has_searched_list = True, False
+    assert (node.gossip.is_informed, node.gossip.is_alone) == (False, False)
+
+
+def test_node_is_informed_when_it_has_all_filters() -> None:
+    node = NewNode(*members(2))
+    for member in members(2):
+        assert not node.gossip.is_informed
+        node.receive_filter(member)
+    assert (node.gossip.is_informed, node.gossip.is_alone) == (True, False)
+
+
+def test_filter_of_a_dead_member_is_awaited_only_while_others_arrive() -> None:
+    _dead, *live = others = members(4)
+    node = NewNode(*others)
+    for member in live:
+        node.clock.now += 0.9 * FILTER_S
+        assert not node.gossip.is_informed
+        node.receive_filter(member)
+    node.clock.now += FILTER_S
+    assert node.gossip.is_informed

@@ -269,6 +269,14 @@ def test_message_from_an_unknown_sender_is_dropped() -> None:
     assert node.replica.counters.from_unknown == 1
 
 
+def test_new_member_that_asked_too_early_gets_a_push_pull_in_a_large_cluster() -> None:
+    others = [MemberId(number) for number in range(100, 1100)]
+    node = Node(*others)
+    assert node.receive(A, Digest(node.replica.versions.sums())) == []
+    node.replica.members_changed({*others, A, B}, now=node.now)
+    assert [(member, type(message)) for member, message in node.output()] == [(A, Digest)]
+
+
 def test_false_version_of_this_member_is_exceeded() -> None:
     node = Node(A)
     node.replica.publisher.advertise([KEY])

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import random
 import socket
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import replace
 from itertools import groupby, pairwise
@@ -17,6 +17,7 @@ from peerd_gossip.errors import PeerUnavailable
 from peerd_gossip.member import Member, MemberState
 from peerd_gossip.membership.static import StaticMembership
 from peerd_gossip.replication.messages import Roster
+from tests.gossip.addresses import Addresses
 from tests.support.virtual_time import in_virtual_time
 from tests.support.waiting import until
 
@@ -109,12 +110,12 @@ class Network:
     def __init__(self, monkeypatch: pytest.MonkeyPatch, join: Sequence[str] = ()) -> None:
         self.loop = asyncio.get_running_loop()
         monkeypatch.setattr(self.loop, "getaddrinfo", self.getaddrinfo, raising=False)
-        self.names: dict[str, str] = {}
+        self.names: dict[str, list[str]] = {}
         self.name_server_answers = True
         self.at: dict[str, Member] = {}
         self.off: set[Member] = set()
         self.report: list[tuple[Member, MemberState]] = []
-        self.membership = StaticMembership(join, clock=self.loop.time, rng=random.Random(0))
+        self.membership = StaticMembership(join, clock=self.loop.time, rng=random.Random(0), probe=self.probe)
 
     def add(self, count: int) -> list[Member]:
         """Add new nodes, which are still unknown to the others."""
@@ -140,11 +141,16 @@ class Network:
         states = [(one, MemberState.FAILED if one in self.off else MemberState.ALIVE) for one in others]
         return ((member, MemberState.ALIVE), *states)
 
+    async def probe(self, address: str, accepted: Callable[[], None]) -> None:
+        await Addresses(live=[at for at, one in self.at.items() if one not in self.off], silent=[address]).probe(
+            address, accepted
+        )
+
     async def getaddrinfo(self, host: str, port: int, **_: object) -> list[tuple[object, ...]]:
         if not self.name_server_answers:
             await asyncio.sleep(40)
             raise socket.gaierror("no name server answers")
-        return [(None, None, None, "", (self.names[host], port))]
+        return [(None, None, None, "", (address, port)) for address in self.names[host]]
 
     @asynccontextmanager
     async def running(self) -> AsyncIterator[None]:
@@ -167,6 +173,32 @@ async def test_many_failed_members_do_not_delay_greetings_of_live_ones(monkeypat
         net.receive_from([new])
         await asyncio.sleep(3)
         assert net.states(new) == [MemberState.ALIVE]
+
+
+@in_virtual_time
+async def test_dead_addresses_do_not_delay_the_first_members(monkeypatch: pytest.MonkeyPatch) -> None:
+    net = Network(monkeypatch, ["peerd.test:2"])
+    live = net.add(2)
+    net.names["peerd.test"] = [f"10.1.0.{number}" for number in range(200)]
+    async with net.running():
+        assert net.membership.is_searching
+        await asyncio.sleep(0.5)
+        assert [net.states(member) for member in live] == [[MemberState.ALIVE]] * 2
+        await asyncio.sleep(0.5)
+        assert net.membership.has_searched_list
+
+
+@in_virtual_time
+async def test_dead_addresses_do_not_delay_the_greeting_of_a_new_member(monkeypatch: pytest.MonkeyPatch) -> None:
+    net = Network(monkeypatch, ["peerd.test:2"])
+    net.names["peerd.test"] = ["10.1.0.200"]
+    async with net.running():
+        for _ in range(10):
+            await asyncio.sleep(0.4)
+            [new] = net.add(1)
+            net.receive_from([new])
+            await asyncio.sleep(0.01)
+            assert net.states(new) == [MemberState.ALIVE]
 
 
 @in_virtual_time
@@ -210,7 +242,7 @@ async def test_member_that_disappeared_during_a_long_pause_fails(monkeypatch: py
 async def test_changes_are_noticed_without_a_name_server(monkeypatch: pytest.MonkeyPatch) -> None:
     net = Network(monkeypatch, ["peerd.test:2"])
     failed, active = net.add(2)
-    net.names["peerd.test"] = "10.1.0.0"
+    net.names["peerd.test"] = ["10.1.0.0"]
     async with net.running():
         await asyncio.sleep(5)
         net.name_server_answers = False
@@ -225,7 +257,7 @@ async def test_changes_are_noticed_without_a_name_server(monkeypatch: pytest.Mon
 @in_virtual_time
 async def test_last_known_addresses_are_used_without_a_name_server(monkeypatch: pytest.MonkeyPatch) -> None:
     net = Network(monkeypatch, ["peerd.test:2"])
-    net.names["peerd.test"] = "10.1.0.0"
+    net.names["peerd.test"] = ["10.1.0.0"]
     async with net.running():
         await asyncio.sleep(5)
         net.name_server_answers = False
@@ -239,7 +271,7 @@ async def test_last_known_addresses_are_used_without_a_name_server(monkeypatch: 
 async def test_own_address_is_tried_again_later(monkeypatch: pytest.MonkeyPatch) -> None:
     """This happens when one address leads to any of the nodes."""
     net = Network(monkeypatch, ["peerd.test:2"])
-    net.names["peerd.test"] = "10.1.0.0"
+    net.names["peerd.test"] = ["10.1.0.0"]
     net.at["10.1.0.0:2"] = ME
     async with net.running():
         await asyncio.sleep(5)
