@@ -50,6 +50,7 @@ from app.server.sockets import bound, listening
 from app.settings import Settings
 from app.swarm.advertiser import Advertiser
 from app.swarm.client import PeerClient
+from app.swarm.first_requests import FirstRequests
 from app.swarm.joining import joined
 from app.upstream import UpstreamSource
 from peerd_gossip import Gossip
@@ -90,7 +91,10 @@ async def running(
         node.doors |= bound(sockets)
 
         app = application(node)
-        logged = RequestLog(node.shortcut.in_front_of(app, answer_error), node=settings.node_name)
+        for_clients = node.shortcut.in_front_of(app, answer_error)
+        if (gossip := base.gossip) is not None:
+            for_clients = FirstRequests(for_clients, lambda: gossip.is_informed)
+        logged = RequestLog(for_clients, node=settings.node_name)
         stack.push_async_callback(listeners.drain)
         if for_peers is not None:
             await listeners.serve_peers(for_peers, base.certificates)

@@ -116,7 +116,11 @@ class Cluster:
                 *more,
             ],
         )
-        return MembersOnly(listener, lambda name: self._zone_of(name) is not None)
+        return MembersOnly(listener, lambda name: self._zone_of(name) is not None, self._expect_member)
+
+    def _expect_member(self) -> None:
+        if self.gossip is not None:
+            self.gossip.expect_member()
 
     def _zone_of(self, name: str) -> str | None:
         member = self.gossip.member(name) if self.gossip else None

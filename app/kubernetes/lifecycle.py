@@ -18,7 +18,7 @@ ALONE_SECONDS = 30.0
 """How long a node waits for another one before it reports that it serves alone."""
 
 PEERS_SECONDS = 15.0
-"""How long the startup taint stays while the filters of other nodes are missing. There may be no other node."""
+"""How long the startup taint stays while there may be other nodes, and no filter arrives."""
 
 MIRROR_SECONDS = 65.0
 """How long it stays while containerd does not use this node as a mirror: two more checks of `app/doctor/watch.py`."""
@@ -58,6 +58,8 @@ class NodeState:
         from_peers: bytes from peers that were sent to this node's clients since the start.
         mirror_fault: why containerd does not use this node as a mirror, and what to do about it.
         unmirrored, unmirrored_text: the registries whose pulls bypass this node, and the warning about them.
+        is_informed: no further filter is about to arrive. That of a node that has just died may never.
+        is_alone: a search of all listed addresses has found no other node.
     """
 
     alive: frozenset[str]
@@ -66,6 +68,8 @@ class NodeState:
     mirror_fault: str | None = None
     unmirrored: frozenset[str] = frozenset()
     unmirrored_text: str | None = None
+    is_informed: bool = False
+    is_alone: bool = False
 
 
 class _State(Enum):
@@ -138,11 +142,11 @@ class Lifecycle:
 
 
 def is_taint_removal_due(facts: NodeState, *, serving_seconds: float) -> bool:
-    """Whether the first pull would come from peers, or the node has waited long enough for that."""
+    """Whether the first pull would come from peers, there are none, or the node has waited long enough."""
     if facts.mirror_fault is not None:
         return serving_seconds >= MIRROR_SECONDS
-    knows_all_others = bool(facts.alive) and facts.alive <= facts.exchanged
-    return knows_all_others or serving_seconds >= PEERS_SECONDS
+    knows_peers = facts.is_informed and bool(facts.alive & facts.exchanged)
+    return knows_peers or facts.is_alone or serving_seconds >= PEERS_SECONDS
 
 
 def _joined_names(nodes: Collection[str]) -> str:

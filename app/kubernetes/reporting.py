@@ -200,12 +200,19 @@ def _facts(node: Node) -> NodeState:
     mirror_fault = node.health.mirroring.faults.first
     unmirrored = frozenset(one.registry for one in node.store.unmirrored)
     text = node.health.unmirrored_text()
-    if node.gossip is None:
-        return NodeState(frozenset(), frozenset(), 0, mirror_fault, unmirrored, text)
-    _, *others = node.gossip.members()
-    alive = frozenset(member.name for member, state in others if state is MemberState.ALIVE)
-    exchanged = node.gossip.statistics().exchanged_with
-    return NodeState(alive, exchanged, value_of(node.metrics.served[SourceKind.PEER]), mirror_fault, unmirrored, text)
+    if (gossip := node.gossip) is None:
+        return NodeState(frozenset(), frozenset(), 0, mirror_fault, unmirrored, text, is_alone=True)
+    _, *others = gossip.members()
+    return NodeState(
+        alive=frozenset(member.name for member, state in others if state is MemberState.ALIVE),
+        exchanged=gossip.statistics().exchanged_with,
+        from_peers=value_of(node.metrics.served[SourceKind.PEER]),
+        mirror_fault=mirror_fault,
+        unmirrored=unmirrored,
+        unmirrored_text=text,
+        is_informed=gossip.is_informed,
+        is_alone=gossip.is_alone,
+    )
 
 
 async def _zone(server: "ApiServer") -> str | None:

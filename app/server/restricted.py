@@ -11,12 +11,12 @@ from app.server.messages import App, Message, Receive, Send
 REQUEST_BYTES_MAX = 2 << 20
 """The largest valid requests, which preheat a hundred images or URLs, have a few hundred thousand bytes."""
 
-_OPERATIONS = ("/metrics/prometheus", "/healthz", "/readyz")
+OPERATIONS = ("/metrics/prometheus", "/healthz", "/readyz")
 
 
 def operations_only(app: App) -> App:
     """`app` for `--metrics-addr`: serves only metrics and health."""
-    return _restricted(app, lambda path: path in _OPERATIONS, "/metrics/prometheus, /healthz and /readyz")
+    return _restricted(app, lambda path: path in OPERATIONS, "/metrics/prometheus, /healthz and /readyz")
 
 
 def hubs_only(app: App, names: Iterable[str], networks: Sequence[IPv4Network | IPv6Network]) -> App:

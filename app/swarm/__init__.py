@@ -54,6 +54,13 @@ homes fail, or no node makes progress for 15 s, a node asks upstream without a l
 So a failure or a disagreement costs time and extra copies of some chunks. If no source makes progress for
 `--mirror-timeout` before a blob's first byte, containerd gets an error, and takes that blob from the registry.
 
+If a node is new
+----------------
+
+Its view is empty, so it would ask upstream for everything. Therefore its first requests wait until gossip has searched
+for members and their filters have arrived, for 3 s at most. A node that finds nobody does not wait. The others may
+learn of it later than it asks them: they then look for new members at once, and hold its request for up to a second.
+
 The modules
 -----------
 
@@ -62,4 +69,5 @@ The modules
     `client`, `server`       the two sides of the requests, which `protocol` specifies
     `guides`                 lets a node follow the order in which a program has read a blob on a peer, its *guide*
     `joining`, `advertiser`  the connection to gossip
+    `first_requests`         holds requests until gossip knows what the others have
 """

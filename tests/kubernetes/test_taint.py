@@ -1,6 +1,7 @@
 """The startup taint: when it is removed, by which requests, and what else the chart's accounts may do to Nodes."""
 
 import asyncio
+from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
@@ -34,17 +35,23 @@ def add_node(server: Server, name: str, *taints: str) -> None:
     server.set_taints(name, *taints)
 
 
+INFORMED = NodeState(frozenset("ab"), frozenset("ab"), 0, is_informed=True)
+NOBODY = NodeState(frozenset(), frozenset(), 0, is_informed=True)
+
+
 @pytest.mark.parametrize(
-    ("alive", "exchanged", "fault", "seconds"),
+    ("facts", "seconds"),
     [
-        pytest.param("ab", "ab", None, 0, id="knows what all others have"),
-        pytest.param("ab", "a", None, PEERS_SECONDS, id="one node has not answered"),
-        pytest.param("", "", None, PEERS_SECONDS, id="alone"),
-        pytest.param("ab", "ab", "config_path is not set", MIRROR_SECONDS, id="containerd does not ask"),
+        pytest.param(INFORMED, 0, id="knows what all others have"),
+        pytest.param(replace(INFORMED, exchanged=frozenset("a")), 0, id="one node has just died"),
+        pytest.param(replace(INFORMED, is_informed=False), PEERS_SECONDS, id="filters keep arriving"),
+        pytest.param(replace(INFORMED, exchanged=frozenset()), PEERS_SECONDS, id="no node has answered"),
+        pytest.param(NOBODY, PEERS_SECONDS, id="no name server has answered"),
+        pytest.param(replace(NOBODY, is_alone=True), 0, id="the first node of a cluster"),
+        pytest.param(replace(INFORMED, mirror_fault="no config_path"), MIRROR_SECONDS, id="containerd does not ask"),
     ],
 )
-def test_time_until_removal(alive: str, exchanged: str, fault: str | None, seconds: float) -> None:
-    facts = NodeState(frozenset(alive), frozenset(exchanged), 0, fault)
+def test_time_until_removal(facts: NodeState, seconds: float) -> None:
     assert next(waited for waited in range(300) if is_taint_removal_due(facts, serving_seconds=waited)) == seconds
 
 

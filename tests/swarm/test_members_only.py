@@ -25,5 +25,5 @@ async def test_post_requests_need_the_header_of_nodes(
         statuses.append(message.get("status"))
 
     scope = {"type": "http", "method": method, "path": "/contents/key/lease", "headers": headers}
-    await MembersOnly(PlainTextResponse("content"), lambda _name: False)(scope, None, send)
+    await MembersOnly(PlainTextResponse("content"), lambda _name: False, lambda: None)(scope, None, send)
     assert statuses[0] == status

@@ -29,12 +29,16 @@ _FROM_PEER = protocol.FROM_PEER_HEADER.lower().encode()
 class MembersOnly:
     """An ASGI application for members only.
 
-    `is_member` returns whether gossip knows a name. Without TLS, all nodes are allowed.
+    `is_member` returns whether gossip knows a name, and `expect_member` makes it look for new ones. Without TLS, all
+    nodes are allowed.
     """
 
-    def __init__(self, app: Callable[..., Any], is_member: Callable[[str], bool]) -> None:
+    def __init__(
+        self, app: Callable[..., Any], is_member: Callable[[str], bool], expect_member: Callable[[], None]
+    ) -> None:
         self._app = app
         self._is_member = is_member
+        self._expect_member = expect_member
         self._rejections = Rejections()
 
     async def __call__(self, scope: Any, receive: Any, send: Any) -> None:
@@ -57,10 +61,12 @@ class MembersOnly:
     async def _fault(self, names: set[str], claimed: str | None) -> str | None:
         if claimed is not None and claimed not in names:
             return "its certificate does not belong to the node that it claims to be"
-        for _ in range(round(ANNOUNCED_WITHIN_SECONDS / _POLL_SECONDS)):
+        for attempt in range(round(ANNOUNCED_WITHIN_SECONDS / _POLL_SECONDS)):
             if any(map(self._is_member, names)):
                 return None
             if not names:
                 break
+            if attempt == 0:
+                self._expect_member()
             await asyncio.sleep(_POLL_SECONDS)
         return "its certificate is from the cluster's CA, but names no member"
