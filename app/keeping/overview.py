@@ -60,9 +60,11 @@ class Overview:
     def own(self) -> GoalReports:
         """The goals of this node."""
         reports = [*map(self._report_prepared, self._preparer.current()), *map(self._report, self._keeper.current())]
-        return GoalReports(
-            goals=reports, faults=list(self._kept.faults.values()), replaced_bytes=self._kept.replaced_bytes()
-        )
+        return GoalReports(goals=reports, faults=self.faults(), replaced_bytes=self._kept.replaced_bytes())
+
+    def faults(self) -> list[str]:
+        """Why this node cannot read its list or its labels."""
+        return list(self._kept.faults.values())
 
     async def answer(self, question: GoalQuestion) -> GoalReports:
         """Answer another node."""
@@ -165,7 +167,7 @@ class Overview:
             is_private=False,
             version=str(image.digest),
             seen_at=0.0,
-            size=None,
+            size=self._preparer.size_of(image),
             done=0,
         )
 

@@ -58,6 +58,7 @@ class _Version:
         is_pulled: whether this node's containerd has it.
         is_tentative: whether no node's containerd has it yet.
         is_own: whether this node was already pulling it, and so does not follow another.
+        is_first: whether this node has told the others of it.
     """
 
     image: ImageReference
@@ -65,6 +66,7 @@ class _Version:
     is_pulled: bool
     is_tentative: bool
     is_own: bool
+    is_first: bool
 
 
 class NextVersions:
@@ -112,6 +114,11 @@ class NextVersions:
         """Whether containerd has an image of a chosen repository."""
         return replace(image, tag=None) in self._pulled
 
+    def is_pulled_after_notice(self, image: ImageReference) -> bool:
+        """Whether containerd has pulled an image of which another node has told this one."""
+        version = self._versions.get(replace(image, tag=None))
+        return version is not None and not version.is_first and self.is_pulled(image)
+
     def is_being_pulled(self, image: ImageReference) -> bool:
         """Whether a node pulls an image, or has said so in a notice and has not finished."""
         if self._facts.nodes(pulls(image)):
@@ -129,7 +136,7 @@ class NextVersions:
         """Take another node's notice. It is tentative if that node is still pulling."""
         is_used = any(uses(one) == uses(image) for one in self._pulled)
         if is_used and image.digest is not None and not self.is_pulled(image):
-            self._add(image, is_tentative=is_tentative)
+            self._add(image, is_tentative=is_tentative, is_first=False)
 
     def pull_began(self, image: ImageReference) -> None:
         """This node's containerd has begun to pull an image that `is_new`. `pull_ended` must follow."""
@@ -180,9 +187,9 @@ class NextVersions:
             )
             notified.update(answers)
             if notified:
-                self._add(image, is_tentative=is_tentative)
+                self._add(image, is_tentative=is_tentative, is_first=True)
 
-    def _add(self, image: ImageReference, *, is_tentative: bool) -> None:
+    def _add(self, image: ImageReference, *, is_tentative: bool, is_first: bool) -> None:
         untagged = replace(image, tag=None)
         if untagged not in self._versions:
             self._versions[untagged] = _Version(
@@ -191,6 +198,7 @@ class NextVersions:
                 is_pulled=self.is_pulled(image),
                 is_tentative=True,
                 is_own=untagged in self._pulling,
+                is_first=is_first,
             )
         if not is_tentative:
             self._confirm(self._versions[untagged])

@@ -25,6 +25,8 @@ ROUND_SECONDS = 1.0
 RETRY_SECONDS = 0.25
 """The pause after a failure. It doubles with each further one. A notice can arrive before its sender's filter."""
 
+_LATE = "containerd had to pull it before it was prepared"
+
 
 @dataclass(frozen=True, slots=True)
 class Prepared:
@@ -52,6 +54,10 @@ class Preparer:
     def current(self) -> list[Prepared]:
         """All wanted images. One that has just lost its snapshots is waiting."""
         return [replace(one, state="waiting") if self._is_lost(one) else one for one in self._prepared.values()]
+
+    def size_of(self, image: ImageReference) -> int | None:
+        """As `Unpacker.size_of`. It is None on a node that has pulled the image without preparing it."""
+        return self._unpacker.size_of(_owner_of(image))
 
     def wake(self) -> None:
         """Look at the wanted images now."""
@@ -88,8 +94,8 @@ class Preparer:
         try:
             while True:
                 await self._unpack_with_retries(image)
-                why = "containerd had to pull it before it was prepared" if self._versions.is_pulled(image) else None
-                self._report(Prepared(image, "ready", why))
+                is_late = self._versions.is_pulled_after_notice(image)
+                self._report(Prepared(image, "ready", _LATE if is_late else None))
                 await asyncio.sleep(ROUND_SECONDS)
                 while self._holds(image):  # noqa: ASYNC110 -- snapshots and images are lost in many ways
                     await asyncio.sleep(ROUND_SECONDS)

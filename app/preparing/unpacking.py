@@ -151,6 +151,11 @@ class Unpacker:
             one.is_complete and (one.owner, one.plan.image) == (owner, image) for one in self._holdings
         )
 
+    def size_of(self, owner: Owner) -> int | None:
+        """The bytes in the blobs of an owner's layers; None until an attempt has read its manifest."""
+        plan = self._plans.get(owner)
+        return None if plan is None else sum(layer.blob.size for layer in plan.layers)
+
     def release(self, owner: Owner) -> None:
         """Give up the snapshots of an owner, for which no `unpack` may be in progress."""
         self._plans.pop(owner, None)

@@ -7,12 +7,13 @@ from collections.abc import AsyncIterator, Iterable, Iterator, Sequence
 from contextlib import asynccontextmanager
 from types import SimpleNamespace
 from typing import Any, cast
+from unittest.mock import AsyncMock
 
 import pytest
 
 from app.calls.documents import GoalQuestion
 from app.calls.facts import SETTLE_SECONDS
-from app.concurrency.tasks import Tasks
+from app.concurrency.tasks import RESTART_SECONDS, Tasks
 from app.errors import ContentError
 from app.keeping.entries import ListEntry, parse_list
 from app.keeping.following import follow_labels
@@ -279,6 +280,18 @@ async def test_labels_are_read_only_for_a_while_and_only_for_selectors() -> None
         assert (kept.faults, cluster.holders()) == ({}, [{"node-0"}])
         await asyncio.sleep(2000)
         assert "labels" not in await cluster.counted(2000)
+
+
+@in_virtual_time
+async def test_labels_are_read_again_after_a_defect() -> None:
+    async with running(1, "all") as cluster, Tasks() as tasks:
+        [kept] = cluster.lists
+        cluster.entries = listed("{image: late, node-selector: {gpu: yes}}")
+        kept.set_entries(cluster.entries)
+        read = AsyncMock(side_effect=[ZeroDivisionError, *[{"gpu": "yes"}] * 10])
+        tasks.keep_running(lambda: follow_labels(kept, read, {}), name="labels")
+        await asyncio.sleep(RESTART_SECONDS + 10)
+        assert cluster.holders() == [{"node-0"}]
 
 
 @in_virtual_time

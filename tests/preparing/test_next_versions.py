@@ -103,6 +103,8 @@ async def test_nodes_hear_once_of_a_pull_when_it_begins() -> None:
     await run_for(cluster, 100)
     assert [(node.notices, node.wanted) for node in cluster] == [(0, [version(2)]), *[(1, [version(2)])] * 2]
     assert not any(node.versions.is_being_pulled(version(2)) for node in others)
+    others[0].pull(version(2))
+    assert [node.versions.is_pulled_after_notice(version(2)) for node in cluster] == [False, True, False]
 
 
 @in_virtual_time

@@ -148,8 +148,9 @@ def test_a_pull_finds_the_image_unpacked_but_still_needs_its_secret(fleet: Fleet
     assert savings["saved_share"] == pytest.approx(4 / 5, abs=0.01)
     assert others[0].containerd.ctr("images", "check", f"name=={name}").stdout.count("complete (4/4)") == 1
     goals = json.loads(first.node.ask("/api/v1/goals").body)["goals"]
-    (remarks,) = (goal["remarks"] for goal in goals if goal["version"] == str(image.target))
-    assert [one["names"] for one in remarks if "had to pull" in (one["why"] or "")] == [[first.node.name]]
+    (goal,) = (one for one in goals if one["version"] == str(image.target))
+    assert goal["size_bytes"] == sum(len(image.blobs[layer]) for layer in image.layers)
+    assert not [one for one in goal["remarks"] if "had to pull" in (one["why"] or "")]
 
 
 def test_a_manifest_cannot_bring_the_layer_of_another_repository_to_a_node(fleet: Fleet) -> None:
