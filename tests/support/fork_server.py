@@ -110,16 +110,25 @@ def _delay_threads() -> None:
     importlib.import_module("late_threads").switch_on(lambda seconds: log.debug("delaying a thread by %.3f s", seconds))
 
 
-def _renew_random_values() -> None:
-    """Give this process its own values where a module draws them during its import."""
-    inherited, own = sys.modules["app.upstream.auth.token"].THIS_PROCESS, secrets.token_hex()
-    for name, module in list(sys.modules.items()):
-        if name.startswith(("app.", "peerd_gossip.")):
-            for key, value in vars(module).items():
-                if type(value) is random.Random:
-                    value.seed()
-                elif value is inherited:
-                    setattr(module, key, own)
+class _RandomValues:
+    """What modules have drawn during their import. Each process needs its own.
+
+    The server searches for them, because a forked process would copy each page that it looks at.
+    """
+
+    def __init__(self) -> None:
+        token = sys.modules["app.upstream.auth.token"].THIS_PROCESS
+        modules = [module for name, module in sys.modules.items() if name.startswith(("app.", "peerd_gossip."))]
+        values = [(module, key, value) for module in modules for key, value in vars(module).items()]
+        self._generators = [value for _, _, value in values if type(value) is random.Random]
+        self._tokens = [(module, key) for module, key, value in values if value is token]
+
+    def renew(self) -> None:
+        for generator in self._generators:
+            generator.seed()
+        token = secrets.token_hex()
+        for module, key in self._tokens:
+            setattr(module, key, token)
 
 
 def _fork() -> int:
@@ -163,7 +172,6 @@ def _become(launcher: _Process, server: _Process, connection: socket.socket) -> 
                 _checked(_libc.setns(namespace.fileno(), 0))
     os.chdir(launcher.folder / "cwd")
     _take_capabilities(launcher, server)
-    _renew_random_values()
 
 
 def _take_streams(streams: list[int], *, unbuffered: bool) -> None:
@@ -193,6 +201,7 @@ def _take_capabilities(launcher: _Process, server: _Process) -> None:
 def _serve(listener: socket.socket) -> None:
     """Accept launchers forever. Returns only in the process of a command."""
     server = _Process(os.getpid())
+    random_values = _RandomValues()
     signal.signal(signal.SIGCHLD, signal.SIG_IGN)  # The kernel removes the supervisors that have ended.
     while True:
         connection, _ = listener.accept()
@@ -210,6 +219,7 @@ def _serve(listener: socket.socket) -> None:
             _supervise(connection, child)
         else:
             _become(launcher, server, connection)
+            random_values.renew()
             return
     os._exit(0)
 
