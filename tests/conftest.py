@@ -29,19 +29,33 @@ __all__ = ["figures"]
 
 Cluster = Callable[..., list[Node]]
 
+ALLOCATIONS_PER_COLLECTION = 20_000
+"""With Python's 700, the garbage collector takes a twentieth of the tests' own CPU time."""
+
+
+@pytest.fixture(scope="session")
+def files_with_internet(request: pytest.FixtureRequest) -> set[Path]:
+    return {item.path for item in request.session.items if item.get_closest_marker("internet")}
+
+
+@pytest.fixture(scope="session")
+def unused_authority(tmp_path_factory: pytest.TempPathFactory) -> Authority:
+    """A CA that signs nothing. httpx rejects an empty file of CAs."""
+    return Authority(tmp_path_factory.mktemp("system-ca"), "unused")
+
 
 @pytest.fixture(scope="module", autouse=True)
-def no_public_authorities(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[None]:
-    """Replace the system's CAs with one that signs nothing, except in files with tests that use the internet.
+def no_public_authorities(
+    request: pytest.FixtureRequest, files_with_internet: set[Path], unused_authority: Authority
+) -> Iterator[None]:
+    """Replace the system's CAs with an unused one, except in files with tests that use the internet.
 
     Every node and HTTP client parses them all, which takes a third of a forked node's start.
     """
-    tests = (item for item in request.session.items if item.path == request.path)
     with pytest.MonkeyPatch.context() as patch:
-        if not any(item.get_closest_marker("internet") for item in tests):
-            unused = Authority(tmp_path_factory.mktemp("system-ca"), "unused")  # httpx rejects an empty file.
-            patch.setenv("SSL_CERT_FILE", str(unused.ca))
-            patch.setenv("SSL_CERT_DIR", str(unused.folder))
+        if request.path not in files_with_internet:
+            patch.setenv("SSL_CERT_FILE", str(unused_authority.ca))
+            patch.setenv("SSL_CERT_DIR", str(unused_authority.folder))
         yield
 
 
@@ -167,6 +181,7 @@ def pytest_collection() -> Generator[None, object, object]:
         return (yield)
     finally:
         gc.freeze()
+        gc.set_threshold(ALLOCATIONS_PER_COLLECTION)
         gc.enable()
 
 
