@@ -8,6 +8,7 @@ documented ports are free, and its own PID namespace, so that all its processes 
 import json
 import re
 import subprocess
+import sys
 from pathlib import Path
 
 import pytest
@@ -43,7 +44,7 @@ def run(tmp_path_factory: pytest.TempPathFactory) -> tuple[subprocess.CompletedP
     statuses.mkdir()
     blocks = [block for name in ("first-steps", "containerd") for block in Page.named(f"docs/{name}.md").blocks("sh")]
     result = subprocess.run(
-        [*own_namespaces(), "bash", "-c", script(blocks)],
+        [*own_namespaces(), sys.executable, "-m", "tests.support.forked", "bash", "-c", script(blocks)],
         cwd=folder,
         env=reader_environ() | {"TMPDIR": str(folder), "SEEN": str(statuses)},
         text=True,

@@ -3,6 +3,9 @@
 Each command still has its own process, and the surroundings that the caller gives it (see `fork_server.py`). All have
 the same seed for Python's hashes, share memory pages, and end without freeing their modules. So tests of start-up,
 imports and memory use `EXECUTABLE`, and so does all that runs outside pytest, such as benchmarks.
+
+A forked process cannot enter another user or PID namespace. There, `python -m tests.support.forked COMMAND` runs a
+command with a server of its own.
 """
 
 import atexit
@@ -57,3 +60,7 @@ def forked_peerd() -> str:
 def search_path(rest: str) -> str:
     """A value of PATH in which `peerd` is the forked one, followed by this environment's programs and `rest`."""
     return f"{Path(forked_peerd()).parent}:{Path(EXECUTABLE).parent}:{rest}"
+
+
+if __name__ == "__main__":
+    sys.exit(subprocess.call(sys.argv[1:], env=os.environ | {"PATH": search_path(os.environ["PATH"])}))
