@@ -23,6 +23,7 @@ from app.demo.registry import Registry
 from app.demo.steps import SentBlob, Step, Traffic, problems_in
 from tests.support.commands import completed
 from tests.support.forked import EXECUTABLE
+from tests.support.seeds import sized
 from tests.support.waiting import wait_until
 from tests.support.wire import Wire
 
@@ -162,8 +163,9 @@ def test_demo_succeeds_next_to_another_app_and_leaves_no_files(tmp_path: Path) -
 
 
 @pytest.mark.system
-@pytest.mark.parametrize("number", [signal.SIGKILL, signal.SIGTERM, signal.SIGINT])
+@pytest.mark.parametrize("number", [signal.SIGKILL, signal.SIGTERM, *sized([], soak=[signal.SIGINT])])
 def test_nodes_end_with_the_demo(number: signal.Signals, tmp_path: Path) -> None:
+    """SIGTERM has the handler of SIGINT."""
     log = tmp_path / "log"
     demo = start("--nodes", "2", "--keep", log=log)
     try:

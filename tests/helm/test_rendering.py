@@ -2,6 +2,7 @@
 
 import json
 import re
+from collections.abc import Iterator
 from functools import cache
 from pathlib import Path
 from typing import Any
@@ -56,9 +57,17 @@ def settings_of(documents: list[Document], tmp_path: Path) -> Settings:
     return load_settings(given, process.environment)
 
 
+@pytest.fixture(scope="module", autouse=True)
+def schemas_parsed_once() -> Iterator[None]:
+    """Otherwise each validation parses all of Kubernetes' schemas."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(kubernetes_validate.utils, "schema_contents", cache(kubernetes_validate.utils.schema_contents))
+        yield
+
+
 @cache
 def validate_once(document: str, version: str) -> None:
-    """Most objects are the same for all values, and each validation parses all of Kubernetes' schemas."""
+    """Most objects are the same for all values."""
     kubernetes_validate.validate(json.loads(document), version, strict=True)
 
 
