@@ -7,7 +7,7 @@ from typing import Generic, TypeVar
 
 from app.concurrency.single_flight import SingleFlight
 from app.consent.gate import Gate
-from app.consent.rule import ANONYMOUS, Identity, Mode, Standing
+from app.consent.rule import ANONYMOUS, Identity, Standing
 from app.consent.subject import Authority, Subject, Version
 from app.content.digest import Digest
 from app.content.key import ContentKey
@@ -40,7 +40,7 @@ class Lookups:
 
     async def node_identity(self, location: Requested) -> Identity | None:
         """That of this node's own credentials, if they count and there are any. They are for registries only."""
-        if isinstance(location, FileAtUrl) or self.gate.mode is Mode.UPSTREAM:
+        if isinstance(location, FileAtUrl) or not self.gate.policy.uses_node_credential:
             return None
         secret = await self.upstream.node_secret(location)
         return None if secret is None else Identity(secret, is_node=True, is_borrowed=not is_own_secret(secret))
@@ -155,11 +155,11 @@ class FileAuthority(Authority[ResolvedFile]):
     async def ask(self, identity: Identity) -> Version[ResolvedFile]:
         """See `Authority`."""
         asked = replace(self._location, authorization=identity.authorization)
-        if self._gate.mode is Mode.UPSTREAM:
+        if self._gate.policy.uses_records:
+            resolution = await self._library.resolve(asked)
+        else:
             seconds = min(self._library.resolver.ttl_seconds, self._gate.ttl_seconds)
             resolution = await self._library.resolve(asked, NoDelegate(), ttl_seconds=seconds)
-        else:
-            resolution = await self._library.resolve(asked)
         return self._version(asked, resolution, await self._library.key_of(asked, resolution))
 
     async def last_known(self, identity: Identity) -> Version[ResolvedFile] | None:
@@ -172,7 +172,7 @@ class FileAuthority(Authority[ResolvedFile]):
         if not self._library.keys.has_whole(self._location.url, known):
             return False
         version = await self._version_in_outage(identity, known)
-        return await self._gate.may_read_in_outage(self._subject, identity, version)
+        return await self._gate.fallbacks.may_read(self._subject, identity, version)
 
     async def _version_in_outage(self, identity: Identity, known: Resolution) -> Version[ResolvedFile]:
         if identity.authorization is not None and known.validator is not None and not known.validator.is_unique:

@@ -5,14 +5,14 @@ from collections.abc import Callable
 
 from app.concurrency.tasks import Tasks
 from app.consent.access import Access
+from app.consent.copies import Copies
 from app.consent.gate import Gate
 from app.consent.ledger import Ledger, Witnesses
 from app.consent.outages import Outages
+from app.consent.policy import POLICIES, Mode
 from app.consent.pulled import PulledImages
 from app.consent.records import Records
 from app.consent.repositories import Repositories
-from app.consent.rule import Mode
-from app.consent.strict import StrictGate
 from app.consent.subject import Kept
 from app.containerd.store import ContainerdStore
 from app.observability.labels import Labels
@@ -28,6 +28,7 @@ class Consent:
     Attributes:
         access: for clients.
         own_access: for preheating and for other nodes. This node's own credentials always count there.
+        copies: for `app.keeping`.
     """
 
     def __init__(
@@ -51,8 +52,8 @@ class Consent:
         repositories = Repositories({one.name: one.url for one in settings.registry})
 
         def gated(mode: Mode) -> Access:
-            gate = (StrictGate if mode is Mode.UPSTREAM else Gate)(
-                mode,
+            gate = Gate(
+                POLICIES[mode],
                 Ledger(self.records, witnesses, core.library.fingerprints),
                 outages,
                 delegate=core.sources.delegate,
@@ -65,6 +66,7 @@ class Consent:
 
         self.access = gated(mode := Mode(settings.consent))
         self.own_access = gated(Mode.AUTO) if mode is Mode.UPSTREAM else self.access
+        self.copies = Copies(self.own_access.requests)
         if mode is Mode.AUTO and settings.pull_through:
             pulled = PulledImages(self.records, store.images, self.access.learn)
             store.follow(lambda _change: pulled.changed())

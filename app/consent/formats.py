@@ -87,6 +87,44 @@ class Record(BaseModel):
     grants: dict[str, int | None] = {}
     scope: str | None = None
 
+    # Questions
+
+    @property
+    def is_public(self) -> bool:
+        """Whether a trusted upstream has given the content to an anonymous request."""
+        return PUBLIC in self.grants
+
+    def anonymous_in(self, scope: Name) -> str | None:
+        """The grantee by which anonymous clients have consent in a scope. An untrusted host has one of its own."""
+        return next(filter(self.grants_to, (PUBLIC, grantee_in(scope))), None)
+
+    def grants_to(self, grantee: str) -> bool:
+        """Whether upstream has accepted a grantee."""
+        return grantee in self.grants
+
+    def size_for(self, grantee: str) -> int | None:
+        """The size that upstream has reported to an accepted grantee; None for any."""
+        return self.grants[grantee]
+
+    def is_opened_in(self, scope: Name) -> bool:
+        """Whether all clients have got the content within a scope during an outage."""
+        return opened_in(scope) in self.grants
+
+    def is_copied_in(self, scope: Name) -> bool:
+        """Whether a node has copied the content as a part of a repository."""
+        return copied_in(scope) in self.grants
+
+    @property
+    def is_from_before_records(self) -> bool:
+        """Whether it is a file that a version without records has cached."""
+        return BEFORE_RECORDS in self.grants
+
+    def has_reader(self, scope: Name) -> bool:
+        """Whether any client has got the content."""
+        return bool(self.grants.keys() - {copied_in(scope)})
+
+    # Changes
+
     def granted(self, grantee: str, size: int | None, *, keep: Collection[str] = ()) -> "Record":
         """This record with a new or renewed grant. The oldest are dropped, but never PUBLIC, the node's, or `keep`.
 
@@ -102,6 +140,10 @@ class Record(BaseModel):
         """This record without some grants."""
         grants = {one: size for one, size in self.grants.items() if one not in grantees}
         return self if len(grants) == len(self.grants) else self.model_copy(update={"grants": grants})
+
+    def only(self, grantee: str) -> "Record":
+        """A record with nothing but one of these grants."""
+        return Record(grants={one: size for one, size in self.grants.items() if one == grantee})
 
     def for_others(self, refusals: Container[str]) -> "Record":
         """This record without the refused grantees, and without this node's own."""
@@ -159,23 +201,24 @@ class Report(BaseModel):
 
         Under other names, a client could ask for any digest at a registry that does not exist.
         """
-        is_marked = not self.content.grants.keys().isdisjoint({opened_in(scope), BEFORE_RECORDS})
+        is_marked = self.content.is_opened_in(scope) or self.content.is_from_before_records
         return (self.is_in_scope or is_marked) and not self.scope.is_private
 
-    def is_part_of(self, scope: Name, anonymous: str, *, is_trusted: bool) -> bool:
-        """Whether clients with access to the scope may have the content. `anonymous` is its grantee without a login.
+    def is_part_of(self, scope: Name, *, is_trusted: bool) -> bool:
+        """Whether clients with access to the scope may have the content.
 
         A host that is not trusted can consent to any digest, so its consent counts only for what came from it.
         """
-        marks = {PUBLIC, copied_in(scope), opened_in(scope)}
-        if self.is_in_repository or not self.content.grants.keys().isdisjoint(marks):
+        content = self.content
+        if self.is_in_repository or content.is_public or content.is_copied_in(scope) or content.is_opened_in(scope):
             return True
-        has_consent = not self.content.grants.keys().isdisjoint({anonymous, *self.scope.grants})
+        has_consent = any(map(content.grants_to, (grantee_in(scope), *self.scope.grants)))
         return has_consent and (is_trusted or self.is_from_host)
 
     def is_shared_with_host(self, size: int | None) -> bool:
         """Whether the host may vouch for what nodes have, with this size, even if any client may have set it up."""
-        return self.is_from_host or self.is_in_repository or (PUBLIC, size) in self.content.grants.items()
+        is_public = self.content.is_public and self.content.size_for(PUBLIC) == size
+        return self.is_from_host or self.is_in_repository or is_public
 
 
 # Refusals

@@ -1,10 +1,8 @@
 """What this node and others have recorded about upstream's consent. It feeds `rule`, and never asks upstream."""
 
 from collections.abc import Collection, Mapping, Sequence
-from functools import partial, reduce
+from functools import reduce
 from typing import Any, Protocol
-
-from cachetools import LRUCache
 
 from app.consent.formats import (
     GRANTS_MAX,
@@ -20,8 +18,9 @@ from app.consent.formats import (
     node_in,
     opened_in,
 )
+from app.consent.grantees import GranteeNames
 from app.consent.records import Records
-from app.consent.rule import ANONYMOUS, Identity, Verdict, is_refused, without_upstream
+from app.consent.rule import ANONYMOUS, Identity, Verdict, for_anybody, for_credential, is_refused
 from app.consent.subject import Subject, Version
 from app.content.digest import Digest
 from app.content.key import ContentKey
@@ -30,9 +29,6 @@ from app.content.names import Name
 from app.errors import UpstreamRefused
 from app.reading.fingerprints import Fingerprints
 from app.upstream import challenges
-
-PASSWORDS_MAX = 4096
-"""In how many repositories a node remembers its previous password."""
 
 
 class Witnesses(Protocol):
@@ -48,8 +44,7 @@ class Ledger:
     def __init__(self, records: Records, witnesses: Witnesses | None, fingerprints: Fingerprints) -> None:
         self._records = records
         self._witnesses = witnesses
-        self._fingerprints = fingerprints
-        self._passwords: LRUCache[Name, list[str]] = LRUCache(PASSWORDS_MAX)
+        self._names = GranteeNames(fingerprints)
 
     # Reading
 
@@ -83,40 +78,36 @@ class Ledger:
         """Whether an identity may read a version without upstream's answer."""
         if (key := version.key) is None:
             return None
+        if identity == ANONYMOUS:
+            return for_anybody(report, subject.scope, version.standing, is_fixed=subject.fixed is not None)
         if identity.is_lasting:
-            report |= Report(
-                content=self._own_grant(key, subject.scope), scope=self._own_grant(subject.scope, subject.scope)
-            )
-        is_anonymous = identity == ANONYMOUS
-        if not (is_anonymous or report.content.grants or report.scope.grants):
+            report |= self._own_grants(key, subject.scope)
+            # A holder takes its own 404 for a deletion too, but an outage may have begun before it could ask.
+            is_deleted = is_deleted or report.is_kept
+        if not (report.content.grants or report.scope.grants):
             return None  # No need to compute a fingerprint.
-        # A holder takes its own 404 for a deletion too, but an outage may have begun before it could ask.
-        is_deleted = is_deleted or (identity.is_lasting and report.is_kept)
-        grantees = await self._grantees(subject, identity, is_accepted=False)
+        grantees = await self._names.of(subject, identity, is_accepted=False)
         if await self.is_any_refused(subject, identity, [key], is_deleted=is_deleted):
             return None
-        decide = partial(without_upstream, is_anonymous=is_anonymous, is_fixed=subject.fixed is not None)
-        former = self._passwords.get(subject.scope, []) if identity.is_lasting else []
-        verdicts = (decide(report, subject.scope, one, version.standing) for one in (*grantees, *former))
+        verdicts = (for_credential(report, one) for one in grantees.entitled)
         return next(filter(None, verdicts), None)
 
     async def is_any_refused(
         self, subject: Subject[Any], identity: Identity, keys: Collection[ContentKey], *, is_deleted: bool = False
     ) -> bool:
         """Whether this node has recorded a refusal that keeps an identity from any of this content."""
-        grantees = await self._grantees(subject, identity, is_accepted=False)
-        grantees += await self._grantees_within(subject, identity, is_accepted=False)
-        return any(
-            is_refused(self._records.refusals, one, key, is_deleted=is_deleted) for one in grantees for key in keys
-        )
+        grantees = await self._names.of(subject, identity, is_accepted=False)
+        marks = self._records.refusals
+        return any(is_refused(marks, one, key, is_deleted=is_deleted) for one in grantees.liable for key in keys)
 
-    def _own_grant(self, subject: ContentKey | Name, scope: Name) -> Record:
-        """The grant for this node itself, which reports leave out."""
-        return Record(grants={one: size for one, size in self.record(subject).grants.items() if one == node_in(scope)})
+    def _own_grants(self, key: ContentKey, scope: Name) -> Report:
+        """The grants for this node itself, which reports leave out."""
+        node = node_in(scope)
+        return Report(content=self.record(key).only(node), scope=self.record(scope).only(node))
 
     def is_node_refused(self, key: ContentKey, scope: Name) -> bool:
         """Whether content is not public, and this node's credential is refused in the scope."""
-        return node_in(scope) in self._records.refusals and PUBLIC not in self.record(key).grants
+        return node_in(scope) in self._records.refusals and not self.record(key).is_public
 
     def parts_in_containerd(self, digest: Digest, scope: Name) -> set[ContentKey]:
         """All that this node's containerd has of the scope's images with this manifest or index."""
@@ -133,17 +124,17 @@ class Ledger:
         """Record that upstream has given a version to an identity, which ends its refusal."""
         if (key := version.key) is None:
             return
-        is_public = identity == ANONYMOUS and subject.is_trusted
-        grantees = [PUBLIC] if is_public else await self._grantees(subject, identity, is_accepted=True)
-        accepted = list(grantees)
-        if subject.within is not None and subject.within.shows_access:
-            accepted += await self._grantees_within(subject, identity, is_accepted=True)
-        is_private_manifest = identity != ANONYMOUS and isinstance(subject.location, ManifestInRegistry)
-        facts = Record(is_private=identity != ANONYMOUS, scope=subject.scope.identity if is_private_manifest else None)
-        self._grant(key, subject.scope, grantees, version.size, facts)
-        if identity != ANONYMOUS:
-            self._grant(subject.scope, subject.scope, grantees, None)
-        for grantee in accepted:
+        scope = subject.scope
+        if identity == ANONYMOUS:
+            self._grant(key, scope, [PUBLIC if subject.is_trusted else grantee_in(scope)], version.size)
+            return
+        grantees = await self._names.of(subject, identity, is_accepted=True)
+        is_manifest = isinstance(subject.location, ManifestInRegistry)
+        facts = Record(is_private=True, scope=scope.identity if is_manifest else None)
+        self._grant(key, scope, grantees.current, version.size, facts)
+        self._grant(scope, scope, grantees.current, None)
+        shows_access = subject.within is not None and subject.within.shows_access
+        for grantee in grantees.liable if shows_access else grantees.current:
             for mark in (hidden_from(grantee), *(mark_of(grantee, reach, key) for reach in Reach)):
                 self._records.refusals.discard(mark)
 
@@ -158,7 +149,7 @@ class Ledger:
         """Add grants and further `facts`. Those of this node's passwords stay, because other nodes pull with them."""
         record = self.record(subject) | (facts or Record())
         for grantee in grantees:
-            record = record.granted(grantee, size, keep=self._passwords.get(scope, []))
+            record = record.granted(grantee, size, keep=self._names.passwords(scope))
         self._records.put(subject, record)
 
     async def record_use(self, subject: Subject[Any], identity: Identity, key: ContentKey) -> bool:
@@ -166,37 +157,36 @@ class Ledger:
 
         A grant for one of this node's passwords passes to the node, and to its current password.
         """
-        grantees = await self._grantees(subject, identity, is_accepted=False)
-        former = self._passwords.get(subject.scope, []) if identity.is_lasting else []
-        grants = self.record(key).grants
-        sizes = [grants[one] for one in (*grantees, *former) if one in grants]
-        if sizes and not any(one in self._records.refusals for one in grantees):
-            self._grant(key, subject.scope, grantees, sizes[0])
-            self._grant(subject.scope, subject.scope, grantees, None)
-        return bool(sizes) or PUBLIC in grants
+        grantees = await self._names.of(subject, identity, is_accepted=False)
+        record = self.record(key)
+        if (granted := next(filter(record.grants_to, grantees.entitled), None)) is None:
+            return record.is_public
+        if not any(one in self._records.refusals for one in grantees.current):
+            self._grant(key, subject.scope, grantees.current, record.size_for(granted))
+            self._grant(subject.scope, subject.scope, grantees.current, None)
+        return True
 
     async def record_refusal(
         self, subject: Subject[Any], identity: Identity, reach: Reach, key: ContentKey | None
     ) -> None:
         """Record that upstream has refused a credential."""
-        grantees = await self._grantees(subject, identity, is_accepted=False)
-        if reach is Reach.SCOPE:
-            grantees += await self._grantees_within(subject, identity, is_accepted=False)
-        was_accepted = any(one in self.record(scope).grants for one in grantees for scope in subject.scopes)
-        for grantee in grantees:
+        grantees = await self._names.of(subject, identity, is_accepted=False)
+        refused = grantees.liable if reach is Reach.SCOPE else grantees.current
+        was_accepted = any(self.record(scope).grants_to(one) for one in refused for scope in subject.scopes)
+        for grantee in refused:
             self._records.refusals.add(mark_of(grantee, reach, key), was_accepted=was_accepted)
 
     def record_hidden(self, scope: Name) -> None:
         """Record that upstream hides a repository from this node's credential with 404."""
         self._records.refusals.add(hidden_from(node_in(scope)), was_accepted=True)
 
-    async def record_login(self, subject: Subject[Any], node: Identity) -> None:
-        """Record that upstream has answered this node's credential with 404 for a deleted image.
+    async def record_login(self, subject: Subject[Any], identity: Identity) -> None:
+        """Record that upstream has answered a credential with 404 for a deleted image.
 
-        That ends a 401 or 403, because upstream may have nothing left with which to accept the credential.
+        If it is this node's, that ends a 401 or 403, because upstream may have nothing left with which to accept it.
         """
-        if hidden_from(node_in(subject.scope)) not in self._records.refusals:
-            for grantee in await self._grantees(subject, node, is_accepted=True):
+        if identity.is_lasting and hidden_from(node_in(subject.scope)) not in self._records.refusals:
+            for grantee in (await self._names.of(subject, identity, is_accepted=True)).current:
                 self._records.refusals.discard(mark_of(grantee, Reach.SCOPE, None))
 
     def record_public(self, scope: Name) -> None:
@@ -228,13 +218,12 @@ class Ledger:
         The copy counts as private unless it is known to be public, because it may outlast the other nodes' records.
         """
         report = self._records.report(key, scope, host)
-        if not report.is_part_of(scope, grantee_in(scope), is_trusted=is_trusted):
+        if not report.is_part_of(scope, is_trusted=is_trusted):
             report = await self.report(key, scope, host)
-            if not report.is_part_of(scope, grantee_in(scope), is_trusted=is_trusted):
+            if not report.is_part_of(scope, is_trusted=is_trusted):
                 return False
-        grants = report.content.grants
-        public = Record(grants={PUBLIC: grants[PUBLIC]}) if PUBLIC in grants else None
-        copy = public or Record(is_private=True, grants={copied_in(scope): None})
+        private = Record(is_private=True, grants={copied_in(scope): None})
+        copy = report.content.only(PUBLIC) if report.content.is_public else private
         self._records.put(key, self.record(key) | copy)
         return True
 
@@ -248,8 +237,8 @@ class Ledger:
         """Record grants that another node has recorded."""
         record = self.record(key) | Record(is_private=PUBLIC not in grants)
         for grantee, size in grants.items():
-            if grantee not in record.grants:
-                record = record.granted(grantee, size, keep=self._passwords.get(scope, []))
+            if not record.grants_to(grantee):
+                record = record.granted(grantee, size, keep=self._names.passwords(scope))
         self._records.put(key, record)
 
     def claim_own_download(self, keys: Collection[ContentKey], scope: Name) -> None:
@@ -257,32 +246,11 @@ class Ledger:
 
         Any other copy has the mark `copied_in` on each private part, unless later grants have pushed that out.
         """
-        private = {key: grants for key in keys if PUBLIC not in (grants := self.record(key).grants)}
-        if any(0 < len(grants) < GRANTS_MAX and copied_in(scope) not in grants for grants in private.values()):
+        private = {key: record for key in keys if not (record := self.record(key)).is_public}
+        if any(0 < len(one.grants) < GRANTS_MAX and not one.is_copied_in(scope) for one in private.values()):
             for key in private:
                 self._grant(key, scope, [node_in(scope)], None, Record(is_private=True))
 
-    # Grantees
-
     async def note_password(self, subject: Subject[Any], node: Identity) -> None:
         """Remember this node's password. After a change, holders know only the previous one for a while."""
-        await self._grantees(subject, node, is_accepted=True)
-
-    async def _grantees(self, subject: Subject[Any], identity: Identity, *, is_accepted: bool) -> list[str]:
-        """The grantee of what an identity presents, and that of the node if it is the node's."""
-        host = subject.location.host
-        is_accepted = is_accepted or identity.is_node  # No client can make it up.
-        secret = identity.secret and await self._fingerprints.of(identity.secret, host, is_accepted=is_accepted)
-        grantee = grantee_in(subject.scope, secret, identity.signature)
-        if not identity.is_lasting:
-            return [grantee]
-        if grantee not in (known := self._passwords.get(subject.scope, [])):
-            self._passwords[subject.scope] = [grantee, *known[:1]]
-        return [grantee, node_in(subject.scope)]
-
-    async def _grantees_within(self, subject: Subject[Any], identity: Identity, *, is_accepted: bool) -> list[str]:
-        """The grantee of a credential in the repository to which a URL belongs, if there are both."""
-        if (within := subject.within) is None or identity.secret is None:
-            return []
-        secret = await self._fingerprints.of(identity.secret, within.host, is_accepted=is_accepted)
-        return [grantee_in(within.scope, secret)]
+        await self._names.of(subject, node, is_accepted=True)

@@ -13,11 +13,9 @@ from app.consent.formats import (
     ACCEPTED_FOLDER,
     BEFORE_RECORDS,
     OTHERS_FOLDER,
-    PUBLIC,
     Record,
     Report,
     closed_mark,
-    opened_in,
     record_id,
 )
 from app.containerd.store.inventory import HeldImage
@@ -151,8 +149,8 @@ class Records:
         """Whether an image of containerd is known to need no credential."""
         if image.is_imported:
             return True
-        grants = self.get(ContentKey.of_digest(image.root)).grants
-        return PUBLIC in grants or opened_in(scope) in grants
+        record = self.get(ContentKey.of_digest(image.root))
+        return record.is_public or record.is_opened_in(scope)
 
     def _is_from(self, key: ContentKey, host: str) -> bool:
         entry = self._cache.get(key)

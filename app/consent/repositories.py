@@ -1,4 +1,4 @@
-"""Finds the repository to which a URL belongs, so that a refusal covers it through every endpoint."""
+"""Finds the repository to which a request belongs, so that a refusal covers it through every endpoint."""
 
 import re
 from collections.abc import Callable, Mapping
@@ -6,6 +6,7 @@ from typing import Final
 
 from app import docker_hub
 from app.consent.subject import Within
+from app.content.location import BlobInRegistry, ManifestInRegistry
 from app.content.names import Name
 from app.upstream import normal_registry, normal_repository
 
@@ -26,6 +27,11 @@ class Repositories:
             registry = self._names.get(base) or base.removeprefix("https://")
             return Within(Name.of_scope(full_name(registry, repository)), registry)
         return next(filter(None, (find(url) for find in self.of_hubs)), None)
+
+
+def scope_of(location: BlobInRegistry | ManifestInRegistry) -> Name:
+    """The repository of a blob or manifest."""
+    return Name.of_scope(full_name(location.registry, location.repository))
 
 
 def full_name(registry: str, repository: str) -> str:

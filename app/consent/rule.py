@@ -2,21 +2,13 @@
 
 from collections.abc import Container
 from dataclasses import dataclass, field
-from enum import Enum, StrEnum, auto
+from enum import Enum, auto
 from typing import Final
 
-from app.consent.formats import PUBLIC, Reach, Report, mark_of
+from app.consent.formats import Reach, Report, mark_of
 from app.content.key import ContentKey
 from app.content.names import Name
 from app.errors import ContentUnknown, PeerdError, UpstreamRefused
-
-
-class Mode(StrEnum):
-    """The values of `--consent`."""
-
-    CLUSTER = "cluster"
-    AUTO = "auto"
-    UPSTREAM = "upstream"
 
 
 @dataclass(frozen=True, slots=True)
@@ -70,27 +62,30 @@ class Verdict:
     needs_outage: bool = False
 
 
-def without_upstream(
-    report: Report, scope: Name, grantee: str, standing: Standing, *, is_anonymous: bool, is_fixed: bool
-) -> Verdict | None:
-    """Whether a grantee may read content about which upstream gives no answer; None if not. Unknown is closed.
+def for_credential(report: Report, grantee: str) -> Verdict | None:
+    """Whether the grantee of a credential may read content without upstream's answer. Unknown is closed."""
+    if report.content.grants_to(grantee):
+        return Verdict(report.content.size_for(grantee))
+    # containerd does not request a layer that it has from another image, so nobody may have asked about that one.
+    if report.is_in_repository and report.scope.grants_to(grantee):
+        return Verdict()
+    return None
+
+
+def for_anybody(report: Report, scope: Name, standing: Standing, *, is_fixed: bool) -> Verdict | None:
+    """The same for a client without a credential.
 
     `is_fixed`: whether the content was requested by its digest. It then stays public, while a file or a model is public
     only until upstream refuses an anonymous request for it.
     """
-    grants = report.content.grants
-    if not is_anonymous:
-        if grantee in grants:
-            return Verdict(grants[grantee])
-        # containerd does not request a layer that it has from another image, so nobody may have asked about that one.
-        return Verdict() if report.is_in_repository and grantee in report.scope.grants else None
     if is_fixed or not report.scope.is_refused:
-        for one in (PUBLIC, grantee):
-            if one in grants:
-                return Verdict(grants[one])
+        if (grantee := report.content.anonymous_in(scope)) is not None:
+            return Verdict(report.content.size_for(grantee))
         if standing is Standing.PUBLIC:
             return Verdict()
-    return Verdict(needs_outage=True) if standing is Standing.UNKNOWN and report.is_open_in(scope) else None
+    if standing is Standing.UNKNOWN and report.is_open_in(scope):
+        return Verdict(needs_outage=True)
+    return None
 
 
 def reach_of(answer: PeerdError, *, is_at_upstream: bool = False) -> Reach:

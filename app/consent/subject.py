@@ -5,12 +5,13 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from typing import Generic, Literal, Protocol, TypeVar
 
+from app.consent.formats import Record
 from app.consent.outages import SILENT_SECONDS
 from app.consent.rule import Identity, Standing
 from app.content.key import ContentKey
 from app.content.location import BlobInRegistry, ManifestInRegistry, Requested
 from app.content.names import Name, Resolution
-from app.errors import PeerdError
+from app.errors import PeerdError, SourceLied
 
 T = TypeVar("T")
 
@@ -19,6 +20,10 @@ StaleKind = Literal["tag", "file", "model"]
 
 class Inconclusive(PeerdError):
     """Upstream has answered an identity, but the other one must decide. This is neither consent nor a refusal."""
+
+
+class WrongSize(SourceLied):
+    """Upstream's consent is for something else than the content, such as a page that asks for a login."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -90,6 +95,17 @@ class Subject(Generic[T]):
         """All that a refusal of this request covers."""
         return [self.scope, self.within.scope] if self.within else [self.scope]
 
+    @property
+    def key(self) -> ContentKey | None:
+        """That of the content, if it was requested by digest."""
+        return self.fixed.key if self.fixed else None
+
+    def public_version(self, record: Record) -> Version[T] | None:
+        """Content that was requested by digest, if its record has consent for anonymous requests in this scope."""
+        if self.fixed is None or (grantee := record.anonymous_in(self.scope)) is None:
+            return None
+        return self.fixed.with_size(record.size_for(grantee))
+
 
 class Authority(ABC, Generic[T]):
     """Reports facts about one subject, mostly upstream's answers. It decides nothing."""
@@ -109,6 +125,14 @@ class Authority(ABC, Generic[T]):
     async def true_size(self, version: Version[T]) -> int | None:
         """The size in bytes that the content really has. A login page may have status 200, but it has another size."""
         return version.size
+
+
+async def check_size(subject: Subject[T], authority: Authority[T], version: Version[T]) -> None:
+    """Raise WrongSize unless the content has the size to which upstream has consented."""
+    if version.size is not None and version.size != (size := await authority.true_size(version)):
+        raise WrongSize(
+            f"upstream answers with {version.size} bytes for {subject.location}, which has {size}: that does not count as consent"
+        )
 
 
 class Kept(Protocol):

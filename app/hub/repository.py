@@ -94,7 +94,7 @@ class Repository:
 
             async def serve(reason: PeerdError) -> Stored:
                 age_seconds = self.memory.age_seconds(known[1]) if known else 0.0
-                self.access.gate.served_stale("model", location, age_seconds, reason)
+                self.access.gate.fallbacks.served_stale("model", location, age_seconds, reason)
                 return await without_hub(known)
 
             return Fallback(serve, needs_outage=known is None, is_reusable=False)

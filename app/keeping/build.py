@@ -70,7 +70,15 @@ class Keeping:
         settings = self._settings
         kept = self._versions.list
         credentials = CredentialFile(settings.registry_auth)
-        tools = Tools(puller, self._versions, consent.own_access, self._upstream, credentials, settings.pull_through)
+        tools = Tools(
+            puller,
+            self._versions,
+            consent.own_access,
+            consent.copies,
+            self._upstream,
+            credentials,
+            settings.pull_through,
+        )
         self._tools = tools
         fetcher = Fetcher(tools)
         interval = settings.keep_interval

@@ -4,6 +4,7 @@ import asyncio
 from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager
 
+from app.consent.copies import Closed
 from app.errors import ContentError, NotCached
 from app.keeping.formats import Holding
 from app.keeping.goal import Goal, Progress
@@ -91,7 +92,8 @@ class Fetcher:
             return  # It was given up meanwhile.
         if not self._holdings.is_saved(content.goal.id):
             raise ContentError("this node cannot save that it keeps this; free space on its disk")
-        await content.check_usable(held, answer, is_new=is_new)
+        if isinstance(secured := await content.secure(held, answer, is_new=is_new), Closed):
+            raise ContentError(f"it is kept, but closed: {secured.reason}")
 
     # Downloading
 
@@ -111,7 +113,6 @@ class Fetcher:
                 job.check()
                 if not job.has_all_names:
                     raise NotCached("the hub's responses did not stay in the cache; free space, or select fewer files")
-                await content.downloaded(job, answer)
                 self._holdings.put(content.goal.id, self._holding_of(content, answer, job))
 
     async def _parts(self, content: KeptContent, answer: Answer, via: Via) -> dict[str, int]:

@@ -22,8 +22,8 @@ from app.calls.nodes import OtherNodes, UnknownToNode
 from app.calls.table import ITEMS
 from app.concurrency.single_flight import SingleFlight
 from app.concurrency.threads import Threads
+from app.consent.policy import Mode
 from app.consent.records import Records
-from app.consent.rule import Mode
 from app.containerd.store import ContainerdStore
 from app.containerd.store.inventory import Change
 from app.content.byte_range import ByteRange

@@ -12,9 +12,9 @@ from app.consent.formats import Report
 from app.consent.gate import Gate
 from app.consent.ledger import Ledger
 from app.consent.outages import Outages
+from app.consent.policy import POLICIES, Mode
 from app.consent.records import Records
-from app.consent.rule import ANONYMOUS, Identity, Mode
-from app.consent.strict import StrictGate
+from app.consent.rule import ANONYMOUS, Identity
 from app.consent.subject import Authority, Kept, Subject, Version
 from app.containerd.store.inventory import HeldImage
 from app.content.digest import Digest
@@ -104,8 +104,8 @@ class GatedNode:
         """Keep only what is on the disk."""
         cluster = self._cluster
         self.records = Records(self.cache, lambda: {SCOPE: self.images})
-        self._gate = (StrictGate if self._mode is Mode.UPSTREAM else Gate)(
-            self._mode,
+        self._gate = Gate(
+            POLICIES[self._mode],
             Ledger(self.records, self, cluster.fingerprints),
             Outages(cluster.registry.is_down, tasks=cluster.tasks, ttl_seconds=TTL_SECONDS, clock=cluster.clock),
             delegate=NoDelegate(),

@@ -4,10 +4,10 @@ from unittest.mock import patch
 
 import pytest
 
+from app.consent.evidence import PUBLIC_SECONDS
 from app.consent.formats import GRANTS_MAX, Record
-from app.consent.gate import REFUSED_SECONDS
-from app.consent.rule import ANONYMOUS, Identity, Mode
-from app.consent.strict import PUBLIC_SECONDS
+from app.consent.policy import POLICIES, Mode
+from app.consent.rule import ANONYMOUS, Identity
 from app.content.key import ContentKey
 from app.errors import ContentUnknown, Unobtainable, UpstreamUnavailable
 from tests.consent.gates import ALICE, BOB, LAYER, MANIFEST, SIZE, TTL_SECONDS, Gates
@@ -63,7 +63,7 @@ async def test_refusal_is_repeated_briefly_without_a_request(gates: Gates) -> No
     assert not await node.admits(LAYER, ALICE)
     gates.registry.sizes, gates.registry.asked = {ALICE: SIZE}, []
     assert (await node.admits(LAYER, ALICE), gates.registry.asked) == (False, [])
-    gates.now += REFUSED_SECONDS
+    gates.now += POLICIES[Mode.AUTO].repeat_seconds
     assert await node.admits(LAYER, ALICE)
 
 

@@ -2,8 +2,18 @@
 
 import pytest
 
-from app.consent.formats import BEFORE_RECORDS, GRANTS_MAX, PUBLIC, Reach, Record, Report, mark_of, opened_in
-from app.consent.rule import Standing, Verdict, is_refused, reach_of, without_upstream
+from app.consent.formats import (
+    BEFORE_RECORDS,
+    GRANTS_MAX,
+    PUBLIC,
+    Reach,
+    Record,
+    Report,
+    grantee_in,
+    mark_of,
+    opened_in,
+)
+from app.consent.rule import Standing, Verdict, for_anybody, for_credential, is_refused, reach_of
 from app.content.key import ContentKey
 from app.content.names import Name
 from app.errors import ContentUnknown, PeerdError, SourceLied, UpstreamRefused
@@ -15,7 +25,7 @@ IN_OUTAGE = Verdict(needs_outage=True)
 
 
 def verdict(report: Report, standing: Standing = Standing.UNKNOWN, *, is_fixed: bool = True) -> Verdict | None:
-    return without_upstream(report, SCOPE, "nobody here", standing, is_anonymous=True, is_fixed=is_fixed)
+    return for_anybody(report, SCOPE, standing, is_fixed=is_fixed)
 
 
 @pytest.mark.parametrize(
@@ -26,7 +36,7 @@ def verdict(report: Report, standing: Standing = Standing.UNKNOWN, *, is_fixed: 
         pytest.param(
             Report(content=Record(grants={PUBLIC: 7}), scope=REFUSED), Verdict(7), id="in a private image too"
         ),
-        pytest.param(Report(content=Record(grants={"nobody here": 7})), Verdict(7), id="public at this host"),
+        pytest.param(Report(content=Record(grants={grantee_in(SCOPE): 7})), Verdict(7), id="public at this host"),
         pytest.param(Report(content=Record(grants={"alice": 7})), None, id="granted to another"),
         pytest.param(Report(is_from_host=True), None, id="cached without a record"),
         pytest.param(Report(content=Record(grants={BEFORE_RECORDS: None})), IN_OUTAGE, id="an older version's file"),
@@ -59,10 +69,7 @@ def test_standing_of_a_hubs_response_counts_without_a_record() -> None:
 
 def test_credential_needs_its_own_grant() -> None:
     report = Report(content=PRIVATE.granted("alice", 7), scope=REFUSED, is_from_host=True, is_in_scope=True)
-    found = [
-        without_upstream(report, SCOPE, one, Standing.UNKNOWN, is_anonymous=False, is_fixed=True)
-        for one in ("alice", "bob")
-    ]
+    found = [for_credential(report, one) for one in ("alice", "bob")]
     assert found == [Verdict(7), None]
 
 
@@ -73,9 +80,7 @@ def test_credential_gets_a_layer_that_containerd_has_in_an_image_of_its_reposito
         Report(scope=accepted),
         Report(scope=REFUSED, is_in_scope=True),
     ]
-    found = [
-        without_upstream(one, SCOPE, "alice", Standing.UNKNOWN, is_anonymous=False, is_fixed=True) for one in reports
-    ]
+    found = [for_credential(one, "alice") for one in reports]
     assert found == [Verdict(), None, None]
 
 

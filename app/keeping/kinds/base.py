@@ -7,6 +7,7 @@ from typing import Final
 
 from app.calls.documents import PullInstruction
 from app.consent.access import Access
+from app.consent.copies import Closed, Copies, Open
 from app.content.digest import Digest
 from app.content.names import Name, Resolution
 from app.content.reference import Reference, full_text
@@ -33,6 +34,7 @@ class Tools:
         puller: downloads.
         versions: what this node and others keep.
         access: with this node's credentials.
+        copies: keeps the right to read a copy with it.
         upstream: is asked directly where a remembered answer will not do.
         credentials: the password of a hub's host is this node's token for it.
         pull_through: whether this node may ask registries.
@@ -41,6 +43,7 @@ class Tools:
     puller: Puller
     versions: KeptVersions
     access: Access
+    copies: Copies
     upstream: UpstreamSource
     credentials: CredentialFile
     pull_through: bool
@@ -98,9 +101,6 @@ class KeptContent(ABC):
         """What leads to a version without upstream, apart from the names that its job finds."""
         return {}
 
-    async def downloaded(self, job: PullJob, answer: Answer) -> None:
-        """Finish a download, before it becomes a holding."""
-
     # Checking the copy
 
     def upgrade(self, held: Holding) -> None:
@@ -120,8 +120,9 @@ class KeptContent(ABC):
         """Whether a whole copy has all that a client needs. Earlier releases kept no names."""
         return bool(held.names) or Digest.if_valid(held.version) is not None
 
-    async def check_usable(self, held: Holding, answer: Answer, *, is_new: bool) -> None:
-        """Raise ContentError if no client could read a complete copy without upstream."""
+    @abstractmethod
+    async def secure(self, held: Holding, answer: Answer, *, is_new: bool) -> Open | Closed:
+        """Have the right to read a complete copy stay with it, and return who can read it without upstream."""
 
 
 def stored_names(names: dict[Name, Resolution]) -> dict[str, str]:

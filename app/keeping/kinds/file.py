@@ -2,9 +2,12 @@
 
 import time
 
+from app.consent.copies import Audience, Closed, Open
 from app.content.location import FileAtUrl
 from app.content.reference import FileReference
+from app.content.signatures import is_signed
 from app.errors import PeerdError
+from app.keeping.formats import Holding
 from app.keeping.goal import Goal, Progress
 from app.keeping.kinds.base import KeptContent, Tools
 from app.keeping.rules import Answer, Named, Refused, SeenVersion
@@ -35,3 +38,7 @@ class KeptFile(KeptContent):
     async def job(self, version: SeenVersion | None, via: Via) -> PullJob:
         """A URL cannot name a version, so the job gets the current one."""
         return self._job(self._file, via)
+
+    async def secure(self, held: Holding, answer: Answer, *, is_new: bool) -> Open | Closed:
+        """The gate has just admitted it."""
+        return Open(Audience.ACCEPTED if is_signed(self._file.url) else Audience.EVERYBODY)

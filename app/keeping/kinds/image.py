@@ -2,15 +2,15 @@
 
 import asyncio
 import time
-from collections.abc import Iterable
 from contextlib import suppress
 from dataclasses import replace
 
 from app.consent.access import Staleness
+from app.consent.copies import Closed, Open, Said
 from app.content.digest import Digest
 from app.content.names import Name, Resolution
 from app.content.reference import ImageReference
-from app.errors import ContentError, ContentUnknown, PeerdError
+from app.errors import ContentUnknown, PeerdError
 from app.keeping.following import POLL_SECONDS
 from app.keeping.formats import Holding
 from app.keeping.goal import Goal, Progress
@@ -29,8 +29,11 @@ class KeptImage(KeptContent):
         super().__init__(goal, tools)
         self._image = image
         self._access = tools.access
+        self._copies = tools.copies
         self._versions = tools.versions
         self._list = tools.versions.list
+        self._said = Said.CONTENT
+        self._is_newly_deleted = False
 
     def _at(self, version: str) -> ImageReference:
         return replace(self._image, digest=Digest.parse(version))
@@ -79,10 +82,10 @@ class KeptImage(KeptContent):
             raise error
         if not may_be_lost or not await self._is_lost(version, is_missing=is_missing):
             return Refused(error, version)
+        self._said = Said.MISSING if is_missing else Said.NOTHING
         if not is_missing and not self._was_deleted(version):
             return Unreachable(version)
-        if (held := self.held) is not None and not isinstance(progress.answer, Deleted):
-            await self._inherit_grants(held.parts)  # This copy may outlast all others.
+        self._is_newly_deleted = not isinstance(progress.answer, Deleted)
         return Deleted(version)
 
     async def _kept_versions(self, progress: Progress) -> list[SeenVersion]:
@@ -99,13 +102,10 @@ class KeptImage(KeptContent):
     async def _is_lost(self, version: SeenVersion, *, is_missing: bool) -> bool:
         """Whether an outage or a 404 means that upstream lacks a version, rather than that it refuses this node."""
         location = self._at(version.version).location
-        if not await self._access.may_keep(location, is_missing=is_missing):
+        if not await self._copies.may_keep(location, is_missing=is_missing):
             return False
-        if is_missing:
-            if self.held is None and await self._versions.is_at_upstream(location):
-                return False  # Upstream hides it from this node alone.
-            await self._access.record_login(location)
-        return True
+        is_hidden = is_missing and self.held is None and await self._versions.is_at_upstream(location)
+        return not is_hidden  # Upstream may hide it from this node alone.
 
     def _was_deleted(self, version: SeenVersion) -> bool:
         if (held := self.held) is not None and held.is_deleted:
@@ -136,24 +136,16 @@ class KeptImage(KeptContent):
         name = Name.of_deleted(tag) if self._image.digest else tag
         return {name: Resolution(None, Digest.parse(version.version), seen_at=version.seen_at)}
 
-    async def downloaded(self, job: PullJob, answer: Answer) -> None:
-        """See `KeptContent`."""
-        if not isinstance(answer, Named) or self._list.is_irreplaceable(self.goal):
-            await self._inherit_grants(job.parts)
-
-    async def _inherit_grants(self, parts: Iterable[str]) -> None:
-        await self._access.inherit_grants(self._image.location, map(Digest.parse, parts))
-
     # Checking the copy
 
     def upgrade(self, held: Holding) -> None:
         """Those releases also knew the node's access only by its password."""
-        self._access.claim_own_download(self._image.location, map(Digest.parse, held.parts))
+        self._copies.adopt(self._image.location, map(Digest.parse, held.parts))
         super().upgrade(held)
 
     def is_refused(self) -> bool:
         """See `KeptContent`."""
-        return (held := self.held) is not None and self._access.is_node_refused(self._image.location, held.version)
+        return (held := self.held) is not None and self._copies.is_refused(self._at(held.version).location)
 
     async def verify(self, held: Holding, via: Via) -> bool:
         """The records of its parts may have been lost, and earlier releases kept less."""
@@ -165,23 +157,16 @@ class KeptImage(KeptContent):
                 except PeerdError:
                     return False
         # Foreign layers are left out if they are unavailable, so such an image is read again.
-        is_same = not plan.errors and plan.parts == held.parts
-        return is_same and self._access.is_readable(self._image.location, map(Digest.parse, held.parts))
+        return not plan.errors and plan.parts == held.parts
 
-    async def check_usable(self, held: Holding, answer: Answer, *, is_new: bool) -> None:
+    async def secure(self, held: Holding, answer: Answer, *, is_new: bool) -> Open | Closed:
         """See `KeptContent`."""
-        location = self._image.location
-        parts = list(map(Digest.parse, held.parts))
-        is_alone = not isinstance(answer, Named)
-        # Upstream may have named a new copy, and then failed for a part, which came on other nodes' word.
-        inherits = is_alone or is_new
-        if inherits and not self._access.is_readable(location, parts):
-            await self._access.inherit_grants(location, parts)
-        await self._access.renew_grants(location, parts, inherits=inherits)
-        if inherits and not self._access.is_readable(location, parts):
-            raise ContentError("it is kept, but closed: no node has seen upstream give all of it to any client")
-        if is_alone and self.is_refused() and await self._access.has_own_credential(location):
-            raise ContentError("it is kept, but closed: upstream has refused this node's credential")
+        is_irreplaceable = not isinstance(answer, Named) or self._list.is_irreplaceable(self.goal)
+        may_be_last = self._is_newly_deleted or (is_new and is_irreplaceable)
+        parts = map(Digest.parse, held.parts)
+        return await self._copies.secure_copy(
+            self._at(held.version).location, parts, self._said, may_be_last=may_be_last
+        )
 
 
 async def follow_passwords(tools: Tools, interval_seconds: float) -> None:
@@ -192,10 +177,11 @@ async def follow_passwords(tools: Tools, interval_seconds: float) -> None:
         images = {goal: goal.reference for goal in kept.listed() if isinstance(goal.reference, ImageReference)}
         for image in {goal.subject: image for goal, image in images.items()}.values():
             with suppress(PeerdError):
-                await tools.access.note_password(image.location)
+                await tools.copies.note_password(image.location)
         for goal, image in images.items():
             # Checks of a deleted image are rare, but other nodes can pull it only with a password that a holder knows.
             if (held := kept.holdings.get(goal.id)) is not None and held.is_deleted:
                 with suppress(PeerdError):
-                    await tools.access.renew_grants(image.location, map(Digest.parse, held.parts), inherits=False)
+                    pinned = replace(image, digest=Digest.parse(held.version)).location
+                    await tools.copies.secure_copy(pinned, map(Digest.parse, held.parts), Said.NOTHING)
         await asyncio.sleep(interval_seconds)

@@ -4,8 +4,9 @@ import asyncio
 import time
 from contextlib import suppress
 
+from app.consent.copies import Audience, Closed, Open
 from app.content.reference import ModelReference
-from app.errors import ContentError, ContentUnknown, PeerdError
+from app.errors import ContentUnknown, PeerdError
 from app.hub.hub import Hub
 from app.hub.source import Unlisted
 from app.hub.target import Target, parse_target
@@ -62,10 +63,11 @@ class KeptModel(KeptContent):
             return False
         return await super().verify(held, via)
 
-    async def check_usable(self, held: Holding, answer: Answer, *, is_new: bool) -> None:
+    async def secure(self, held: Holding, answer: Answer, *, is_new: bool) -> Open | Closed:
         """See `KeptContent`."""
         if await self._is_closed(held, asks_nodes=not isinstance(answer, Named)):
-            raise ContentError("it is kept, but closed: the hub has refused an anonymous request for it")
+            return Closed("the hub has refused an anonymous request for it")
+        return Open(Audience.ACCEPTED if held.is_private else Audience.EVERYBODY)
 
     async def _is_closed(self, held: Holding, *, asks_nodes: bool) -> bool:
         """Whether a holding is the public copy of a model that has been gated or made private since."""

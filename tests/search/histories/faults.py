@@ -33,13 +33,13 @@ FAULTS = {
     "refused-tag-is-ignored": _fault(
         2,
         {"revoke", "pull", "team/app:1"},
-        ("consent/access.py", "await self.gate.refuse(_request(tag, identity), identity)", "pass"),
+        ("consent/tags.py", "await self._gate.answers.refuse(in_repository(tag, identity), identity)", "pass"),
     ),
     "refusal-covers-one-digest": _fault(
         2,
         {"revoke", "org/model"},
         ("consent/rule.py", "answer.status in (401, 403, 404)", "False"),
-        ("consent/access.py", "resolve(watched,", "resolve(tag,"),
+        ("consent/tags.py", "resolve(watched,", "resolve(tag,"),
     ),
     "kept-content-yields-to-the-disk": _fault(
         3,
@@ -75,13 +75,13 @@ FAULTS = {
     "passing-401-is-for-ever": _fault(
         3,
         {"list", "delete", "401"},
-        ("consent/ledger.py", "if hidden_from(node_in(subject.scope)) not in self._records.refusals:", "if False:"),
+        ("consent/ledger.py", "if identity.is_lasting and hidden_from(", "if False and hidden_from("),
     ),
     "newest-name-wins": _fault(
         4,
         {"list", "push_and_fail"},
         ("reading/resolver.py", "or await is_here(one)", "or True"),
-        ("consent/access.py", "and not await is_here(seen)", "and False"),
+        ("consent/tags.py", "and not await is_here(seen)", "and False"),
     ),
     "old-version-does-not-return": _fault(
         3,
@@ -107,7 +107,7 @@ FAULTS = {
         3, {"list", "delete", "empty_list"}, ("keeping/following.py", "if not text.strip() and", "if False and")
     ),
     "refusal-covers-one-url": _fault(
-        2, {"org/model", "revoke", "read"}, ("consent/ledger.py", "(within := subject.within) is None or", "True or")
+        2, {"org/model", "revoke", "read"}, ("consent/grantees.py", "(within := subject.within) is None", "True")
     ),
     "closing-needs-a-record": _fault(
         2, {"files/data", "full", "kill"}, ("consent/records.py", "closed_mark(subject) in self.refusals", "False")

@@ -17,7 +17,9 @@ from dataclasses import dataclass
 from itertools import takewhile
 from typing import Any
 
+from app.consent.repositories import scope_of
 from app.content.digest import Digest
+from app.content.key import ContentKey
 from app.content.location import ManifestInRegistry
 from tests.search.histories.machine import EACH_POOL, INTERVAL_SECONDS, TTL_SECONDS, Machine
 from tests.search.histories.upstream import LOGINS_FAIL, ROBOT, Answered, Reply
@@ -355,7 +357,8 @@ class Keeping:
         if not is_image(image.tag) or not self._world.consent.has_records(machine.name):
             return False
         manifest = ManifestInRegistry(HOST, image.repository, Digest.parse(image.id))
-        return not machine.process.node.access.is_readable(manifest, map(Digest.parse, machine.parts_of(image)))
+        records = map(machine.process.node.access.gate.ledger.record, map(ContentKey, machine.parts_of(image)))
+        return not all(one.has_reader(scope_of(manifest)) for one in records)
 
     def _with_nodes_grant(self, machine: Machine, image: Version) -> list[Machine]:
         """The nodes that have it for the parts that a machine needs."""

@@ -1,0 +1,182 @@
+"""Asks upstream about one identity, and gives its answer the effect that the table in `app.consent` names."""
+
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Any, TypeVar
+
+from app.consent.evidence import Evidence
+from app.consent.fallbacks import Fallbacks
+from app.consent.formats import Reach
+from app.consent.ledger import Ledger
+from app.consent.memory import ConsentMemory, Granted
+from app.consent.policy import Policy
+from app.consent.rule import ANONYMOUS, Identity, reach_of
+from app.consent.subject import Authority, Inconclusive, Kept, Subject, Version, check_size
+from app.content.key import ContentKey
+from app.content.location import BlobInRegistry, ManifestInRegistry
+from app.errors import ContentUnknown, PeerdError, SourceLied, UpstreamDown, UpstreamRefused, UpstreamRejected, anew
+from app.observability.metrics import Metrics
+
+T = TypeVar("T")
+
+
+@dataclass(frozen=True, slots=True)
+class Answers:
+    """Consent is remembered for `ttl_seconds`, on the `clock` of the memory."""
+
+    policy: Policy
+    evidence: Evidence
+    ledger: Ledger
+    memory: ConsentMemory
+    fallbacks: Fallbacks
+    kept: Kept
+    metrics: Metrics
+    ttl_seconds: float
+    clock: Callable[[], float]
+
+    # Without a request
+
+    def remembered(self, subject: Subject[T], identity: Identity) -> Version[T] | None:
+        """Content with a digest, with the size for which an identity has consent."""
+        if subject.fixed is None or subject.key is None:
+            return None
+        if identity == ANONYMOUS and self.policy.uses_records:
+            return subject.public_version(self.ledger.record(subject.key))
+        granted = self.memory.get(subject, identity, self.ttl_seconds)
+        return subject.fixed.with_size(granted.size) if isinstance(granted, Granted) else None
+
+    def recent_refusal(self, subject: Subject[Any], identity: Identity) -> PeerdError | None:
+        """A refusal that is repeated."""
+        if subject.fixed is None and not self.policy.repeats_for_names:
+            return None
+        decision = self.memory.get(subject, identity, min(self.ttl_seconds, self.policy.repeat_seconds))
+        return decision if isinstance(decision, self.policy.repeated_refusals) else None
+
+    # Asking
+
+    async def ask(self, subject: Subject[T], authority: Authority[T], identity: Identity) -> Version[T]:
+        """Get upstream's consent, which counts for an outage only after `accept`. Raises upstream's errors."""
+        if (refusal := self.recent_refusal(subject, identity)) is not None:
+            self.metrics.consent("refused", "memory")
+            raise anew(refusal)
+        # The time before the request: upstream may revoke the credential while it answers.
+        began = self.clock()
+        try:
+            version = await authority.ask(identity)
+        except (UpstreamRefused, UpstreamRejected, ContentUnknown) as error:
+            await self._take_back(subject, authority, identity, error)
+            if isinstance(error, ContentUnknown) and self._is_deleted(subject):
+                # Upstream cannot say any more who may read it, so the rule for outages applies.
+                self.metrics.consent("unknown", "upstream")
+                raise UpstreamDown(f"{error}; it is kept only for clients that may read it in an outage") from error
+            self.metrics.consent("refused", "upstream")
+            self.memory.put(subject, identity, anew(error), requested_at=began)
+            if identity == ANONYMOUS and isinstance(error, UpstreamRefused):
+                await self._close(subject, authority, error)
+            raise
+        except Inconclusive:
+            raise
+        except PeerdError as error:
+            self.metrics.consent("unknown", "upstream")
+            if isinstance(error, SourceLied):
+                await self.note_page(subject, authority, identity, error)
+            raise
+        answered_at = self.clock() - version.age_seconds
+        self.metrics.consent("given", "upstream" if answered_at >= began else "memory")
+        self.memory.put(subject, identity, Granted(version.key, version.size), requested_at=min(began, answered_at))
+        return version
+
+    async def ask_again(self, subject: Subject[T], authority: Authority[T], identity: Identity) -> None:
+        """Ask about private content with a digest, although a credential may still have consent."""
+        if not (self.remembered(subject, ANONYMOUS) or self._is_deleted(subject)):
+            with suppress(PeerdError):
+                await self.ask(subject, authority, identity)
+
+    # Consent
+
+    async def accept(
+        self, subject: Subject[T], authority: Authority[T], identity: Identity, version: Version[T]
+    ) -> Version[T]:
+        """Record upstream's consent, unless it has refused the credential since. Raises WrongSize."""
+        revision = self.ledger.revision
+        if identity != ANONYMOUS:
+            self.ledger.record_private(subject.scope)
+        await check_size(subject, authority, version)
+        if identity == ANONYMOUS or isinstance(self.memory.get(subject, identity), Granted):
+            await self.evidence.record_grant(subject, identity, version)
+            self.memory.note_recorded(subject, identity, version.size, revision)
+        return version
+
+    async def accept_again(
+        self, subject: Subject[T], authority: Authority[T], identity: Identity, version: Version[T]
+    ) -> None:
+        """For `remembered` consent: the request that got it may have failed before it was recorded. See `accept`."""
+        if identity == ANONYMOUS or self.memory.is_recorded(subject, identity, version.size, self.ledger.revision):
+            await check_size(subject, authority, version)
+        else:
+            await self.accept(subject, authority, identity, version)
+
+    # All other answers
+
+    async def refuse(
+        self, subject: Subject[Any], identity: Identity, reach: Reach = Reach.SCOPE, key: ContentKey | None = None
+    ) -> None:
+        """Give a credential nothing within this reach, until upstream accepts it again."""
+        if reach is Reach.SCOPE:
+            for scope in subject.scopes:
+                self.memory.end_consent(scope, identity)
+        await self.evidence.record_refusal(subject, identity, reach, key)
+
+    async def note_page(
+        self, subject: Subject[T], authority: Authority[T], identity: Identity, error: SourceLied
+    ) -> None:
+        """Upstream has sent something else than the content. For a credential, that may be a page that refuses it."""
+        if identity != ANONYMOUS:
+            await self._take_back(subject, authority, identity, error)
+            self.memory.put(subject, identity, anew(error), requested_at=self.clock())
+
+    async def _close(self, subject: Subject[T], authority: Authority[T], refusal: UpstreamRefused) -> None:
+        """Record the refusal of an anonymous request. Clients can make up any number, except of what was public."""
+        is_new = not self.ledger.record(subject.scope).is_refused
+        self.ledger.record_closed(subject.scope, refusal)
+        if is_new and await authority.last_known(ANONYMOUS) is not None:
+            self.ledger.record_closed(subject.scope, refusal, was_open=True)
+
+    async def _take_back(
+        self, subject: Subject[T], authority: Authority[T], identity: Identity, answer: PeerdError
+    ) -> None:
+        """Record that upstream has not accepted a credential. `reach_of` its answer says which grants stop counting."""
+        if identity == ANONYMOUS:
+            return
+        reach = reach_of(answer)
+        is_missing = reach is Reach.CONTENT_UNLESS_DELETED
+        if reach is Reach.SCOPE:
+            await self.refuse(subject, identity)
+            return
+        if is_missing and self._is_deleted(subject):
+            await self.ledger.record_login(subject, identity)
+            return
+        # It may have been granted before a restart, or under another name, such as that of a model's commit.
+        version = subject.fixed or await authority.last_known(identity)
+        if version is None or version.key is None:
+            return
+        await self.refuse(subject, identity, reach, version.key)
+        if is_missing:
+            await self._check_404(subject, identity, version, answer)
+
+    async def _check_404(
+        self, subject: Subject[T], identity: Identity, version: Version[T], answer: PeerdError
+    ) -> None:
+        """Have a holder find out whether a 404 is a refusal."""
+        if not isinstance(subject.location, BlobInRegistry | ManifestInRegistry):
+            return
+        if not await self.fallbacks.was_granted(subject, identity, version):
+            return  # Clients can make up any number of requests.
+        is_at_upstream = await self.kept.is_at_upstream(subject.location)
+        if is_at_upstream and identity.is_lasting:
+            self.ledger.record_hidden(subject.scope)
+        await self.refuse(subject, identity, reach_of(answer, is_at_upstream=is_at_upstream), version.key)
+
+    def _is_deleted(self, subject: Subject[Any]) -> bool:
+        return subject.key is not None and self.kept.is_deleted(subject.key, subject.scope)

@@ -1,0 +1,65 @@
+"""What counts while upstream gives no answer: the `Ledger`, or with `--consent upstream` only `RecentAnswers`."""
+
+from dataclasses import dataclass
+from typing import Any, Protocol
+
+from app.consent.formats import Reach, Report
+from app.consent.memory import ConsentMemory, Granted
+from app.consent.rule import ANONYMOUS, Identity, Verdict
+from app.consent.subject import Subject, Version
+from app.content.key import ContentKey
+from app.content.names import Name
+
+PUBLIC_SECONDS = 3600.0
+"""How long `RecentAnswers` lets public content be served in an outage."""
+
+
+class Evidence(Protocol):
+    """See `Ledger` for the methods."""
+
+    async def record_grant(self, subject: Subject[Any], identity: Identity, version: Version[Any]) -> None:
+        """Upstream has given a version to an identity."""
+
+    async def record_refusal(
+        self, subject: Subject[Any], identity: Identity, reach: Reach, key: ContentKey | None
+    ) -> None:
+        """Upstream has refused a credential."""
+
+    async def report(self, key: ContentKey, scope: Name, host: str) -> Report:
+        """What is known about some content, for `verdict`."""
+
+    async def verdict(
+        self, subject: Subject[Any], identity: Identity, version: Version[Any], report: Report, *, is_deleted: bool
+    ) -> Verdict | None:
+        """Whether an identity may read a version without upstream's answer."""
+
+
+# ruff: noqa: ARG002 -- the arguments are those of the protocol
+@dataclass(frozen=True, slots=True)
+class RecentAnswers(Evidence):
+    """Consent counts until it expires, after `ttl_seconds`. Nothing is stored, and no other node is asked."""
+
+    memory: ConsentMemory
+    ttl_seconds: float
+
+    async def record_grant(self, subject: Subject[Any], identity: Identity, version: Version[Any]) -> None:
+        """The memory has it."""
+
+    async def record_refusal(
+        self, subject: Subject[Any], identity: Identity, reach: Reach, key: ContentKey | None
+    ) -> None:
+        """The memory has it."""
+
+    async def report(self, key: ContentKey, scope: Name, host: str) -> Report:
+        """Nothing."""
+        return Report()
+
+    async def verdict(
+        self, subject: Subject[Any], identity: Identity, version: Version[Any], report: Report, *, is_deleted: bool
+    ) -> Verdict | None:
+        """See `Evidence`."""
+        seconds = max(self.ttl_seconds, PUBLIC_SECONDS) if identity == ANONYMOUS else self.ttl_seconds
+        granted = self.memory.get(subject, identity, seconds)
+        if isinstance(granted, Granted) and granted.key == version.key:
+            return Verdict(granted.size)
+        return None

@@ -1,0 +1,132 @@
+"""Finds what a client gets if upstream gives no answer. `outages` decides when it gets that."""
+
+import logging
+from collections.abc import Iterable
+from dataclasses import dataclass
+from functools import partial
+from typing import TypeVar
+
+from app.consent.evidence import Evidence
+from app.consent.formats import Record, Report
+from app.consent.ledger import Ledger
+from app.consent.memory import ConsentMemory
+from app.consent.outages import SILENT_IMAGE_SECONDS, Fallback
+from app.consent.rule import ANONYMOUS, Identity, Verdict
+from app.consent.subject import Authority, Kept, StaleKind, Subject, Version, check_size
+from app.content.key import ContentKey
+from app.errors import ContentUnknown, PeerdError, UpstreamRefused
+from app.observability.metrics import Metrics
+
+log = logging.getLogger(__name__)
+
+T = TypeVar("T")
+
+
+@dataclass(frozen=True, slots=True)
+class Fallbacks:
+    """It never asks upstream."""
+
+    evidence: Evidence
+    ledger: Ledger
+    memory: ConsentMemory
+    kept: Kept
+    metrics: Metrics
+
+    async def find(self, subject: Subject[T], authority: Authority[T]) -> Fallback[Version[T]] | None:
+        """The version that needs the least evidence of an outage, or else the error for this client."""
+        silent_seconds = subject.silent_seconds if subject.fixed is None else SILENT_IMAGE_SECONDS
+        only_in_outage: list[Fallback[Version[T]]] = []
+        reports: dict[ContentKey, Report] = {}
+        for identity in dict.fromkeys((subject.client, *subject.identities, ANONYMOUS)):
+            version = subject.fixed or await self._last_known(subject, authority, identity)
+            if version is None or (key := version.key) is None:
+                continue
+            if key not in reports:
+                reports[key] = await self.evidence.report(key, subject.scope, subject.location.host)
+            is_deleted = self.kept.is_deleted(key, subject.scope)
+            verdict = await self.evidence.verdict(subject, identity, version, reports[key], is_deleted=is_deleted)
+            if verdict is None:
+                continue
+            serve = partial(self._serve, subject, authority, identity, version, verdict)
+            fallback = Fallback(serve, verdict.needs_outage, silent_seconds)
+            if not verdict.needs_outage:
+                return fallback
+            only_in_outage.append(fallback)
+        if only_in_outage:
+            return only_in_outage[0]
+        if subject.is_open_in_outage and subject.fixed is not None:
+            serve = partial(self._serve, subject, authority, ANONYMOUS, subject.fixed, Verdict())
+            return Fallback(serve, needs_outage=True)
+        scopes = [self.ledger.record(subject.scope), *(report.scope for report in reports.values())]
+        return _error(subject, scopes, silent_seconds)
+
+    async def may_read(self, subject: Subject[T], identity: Identity, version: Version[T]) -> bool:
+        """Whether an identity would get a version now if upstream gave no answer."""
+        is_deleted = version.key is not None and self.kept.is_deleted(version.key, subject.scope)
+        return await self._has_verdict(subject, identity, version, is_deleted=is_deleted)
+
+    async def was_granted(self, subject: Subject[T], identity: Identity, version: Version[T]) -> bool:
+        """As `may_read`, but a 404 does not count against the identity."""
+        return await self._has_verdict(subject, identity, version, is_deleted=True)
+
+    def served_stale(self, kind: StaleKind, what: object, age_seconds: float, reason: PeerdError) -> None:
+        """Count and log an old version."""
+        self.metrics.served_stale(kind)
+        log.warning("serving the last known version of %s, from %.0f s ago: %s", what, age_seconds, reason)
+
+    async def _has_verdict(
+        self, subject: Subject[T], identity: Identity, version: Version[T], *, is_deleted: bool
+    ) -> bool:
+        if version.key is None:
+            return False
+        report = await self.evidence.report(version.key, subject.scope, subject.location.host)
+        return await self.evidence.verdict(subject, identity, version, report, is_deleted=is_deleted) is not None
+
+    async def _last_known(self, subject: Subject[T], authority: Authority[T], identity: Identity) -> Version[T] | None:
+        """The last version of a name that nodes know for an identity, unless upstream has denied it since."""
+        answer = self.memory.get(subject, identity)
+        if not isinstance(answer, PeerdError):
+            return await authority.last_known(identity)
+        if identity != ANONYMOUS or not isinstance(answer, ContentUnknown):
+            return None
+        if (version := await authority.last_known(identity)) is None:
+            return None
+        is_newer_than_404 = self.memory.get(subject, identity, version.age_seconds) is None
+        return version if is_newer_than_404 else None
+
+    async def _serve(
+        self,
+        subject: Subject[T],
+        authority: Authority[T],
+        identity: Identity,
+        version: Version[T],
+        verdict: Verdict,
+        reason: PeerdError,
+    ) -> Version[T]:
+        version = version.with_size(verdict.size)
+        await check_size(subject, authority, version)
+        if verdict.needs_outage and subject.key is not None:
+            self.ledger.record_opened(subject.key, subject.scope)
+        if identity != ANONYMOUS and version.key is not None:
+            await self.ledger.record_use(subject, identity, version.key)
+        if subject.stale_kind is not None:
+            self.served_stale(subject.stale_kind, subject.location, version.age_seconds, reason)
+        return version
+
+
+def _error(subject: Subject[T], scopes: Iterable[Record], silent_seconds: float) -> Fallback[Version[T]] | None:
+    """For a client that gets no version: upstream's challenge, or a failure once the subject's time is up."""
+    if subject.client == ANONYMOUS and any(one.wants_password for one in scopes):
+        return Fallback(_ask_for_password, needs_outage=False, silent_seconds=silent_seconds, is_reusable=False)
+    if (seconds := subject.timeout_seconds) is not None:
+        return Fallback(_fail, needs_outage=False, silent_seconds=seconds, is_reusable=False)
+    return None
+
+
+async def _fail(reason: PeerdError) -> T:
+    raise reason
+
+
+async def _ask_for_password(reason: PeerdError) -> T:
+    """Repeat upstream's challenge, because containerd sends a password only after one."""
+    raise UpstreamRefused(f"{reason}, and the content needs a credential", status=401, challenge='Basic realm="peerd"')

@@ -1,0 +1,77 @@
+"""The names under which records know an identity. They are hashes, so that no credential is stored or sent."""
+
+from dataclasses import dataclass
+from typing import Any
+
+from cachetools import LRUCache
+
+from app.consent.formats import grantee_in, node_in
+from app.consent.rule import Identity
+from app.consent.subject import Subject
+from app.content.names import Name
+from app.reading.fingerprints import Fingerprints
+
+PASSWORDS_MAX = 4096
+"""In how many repositories a node remembers its previous password."""
+
+
+@dataclass(frozen=True, slots=True)
+class Grantees:
+    """Those of one identity in one request.
+
+    Attributes:
+        presented: of its credential and signature, in the request's scope.
+        node: of this node itself, if the credential is the node's.
+        former: then also of the node's previous password. After a change, holders know only that one for a while.
+        within: of its credential in the repository to which a URL belongs.
+    """
+
+    presented: str
+    node: tuple[str, ...] = ()
+    former: tuple[str, ...] = ()
+    within: tuple[str, ...] = ()
+
+    @property
+    def current(self) -> tuple[str, ...]:
+        """Those to which upstream's answer applies."""
+        return self.presented, *self.node
+
+    @property
+    def entitled(self) -> tuple[str, ...]:
+        """Those whose grants count for it."""
+        return *self.current, *self.former
+
+    @property
+    def liable(self) -> tuple[str, ...]:
+        """Those whose refusals count against it."""
+        return *self.current, *self.within
+
+
+class GranteeNames:
+    """Computes grantees, and remembers this node's last two passwords in each repository."""
+
+    def __init__(self, fingerprints: Fingerprints) -> None:
+        self._fingerprints = fingerprints
+        self._passwords: LRUCache[Name, tuple[str, ...]] = LRUCache(PASSWORDS_MAX)
+
+    async def of(self, subject: Subject[Any], identity: Identity, *, is_accepted: bool) -> Grantees:
+        """`is_accepted`: whether upstream has accepted the credential, so that no client has made it up."""
+        scope = subject.scope
+        if identity.secret is None:
+            return Grantees(grantee_in(scope, None, identity.signature))
+        is_accepted = is_accepted or identity.is_node
+        fingerprint = await self._fingerprints.of(identity.secret, subject.location.host, is_accepted=is_accepted)
+        presented = grantee_in(scope, fingerprint, identity.signature)
+        if identity.is_lasting:
+            if presented not in (known := self.passwords(scope)):
+                self._passwords[scope] = (presented, *known[:1])
+            former = tuple(one for one in self.passwords(scope) if one != presented)
+            return Grantees(presented, node=(node_in(scope),), former=former)
+        if (within := subject.within) is None:
+            return Grantees(presented)
+        fingerprint = await self._fingerprints.of(identity.secret, within.host, is_accepted=is_accepted)
+        return Grantees(presented, within=(grantee_in(within.scope, fingerprint),))
+
+    def passwords(self, scope: Name) -> tuple[str, ...]:
+        """The grantees of this node's last passwords."""
+        return self._passwords.get(scope, ())

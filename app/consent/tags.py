@@ -1,0 +1,148 @@
+"""Finds the manifest that a tag stands for. That gives no consent: the gate still has to admit the manifest."""
+
+import asyncio
+from dataclasses import dataclass, replace
+from enum import Enum, auto
+from functools import partial
+
+from app.consent.formats import Reach
+from app.consent.outages import SILENT_IMAGE_SECONDS, Fallback, NoAnswer, Outages
+from app.consent.repositories import scope_of
+from app.consent.requests import Requests, in_repository
+from app.consent.rule import ANONYMOUS, Identity, reach_of
+from app.consent.subject import Version
+from app.content.keyed_hash import KeyedHash
+from app.content.location import ManifestInRegistry
+from app.content.names import Name, Resolution
+from app.content.source import ManifestStat, NoDelegate
+from app.errors import (
+    ContentUnknown,
+    PeerdError,
+    SourceLied,
+    UpstreamDown,
+    UpstreamRefused,
+    UpstreamRejected,
+    UpstreamUnavailable,
+)
+from app.reading.manifests import by_digest
+
+
+class Staleness(Enum):
+    """When a client accepts a tag that is older than `--tag-ttl`."""
+
+    NEVER = auto()
+    """It asks the registry itself next, and may come back if that fails."""
+
+    IN_OUTAGE = auto()
+    """It does not say. This node must judge whether the registry is down."""
+
+    ALWAYS = auto()
+    """It has already failed to get the tag from the registry."""
+
+
+@dataclass(frozen=True, slots=True)
+class ResolvedTag:
+    """If the resolution is an old one, `failure` says why."""
+
+    resolution: Resolution
+    failure: PeerdError | None = None
+
+
+class Tags:
+    """Asks upstream, and without its answer the other nodes."""
+
+    def __init__(self, requests: Requests, outages: Outages) -> None:
+        self._requests = requests
+        self._outages = outages
+        self._lookups = requests.lookups
+        self._gate = requests.lookups.gate
+        self._manifests = requests.lookups.manifests
+        self._hash = KeyedHash()
+
+    async def resolve(self, tag: ManifestInRegistry, staleness: Staleness) -> ResolvedTag:
+        """Raises upstream's errors."""
+        request = self._hash.of(repr((str(tag), tag.authorization)))
+        ask = partial(self._current, tag, staleness)
+        return await self._outages.answer(request, tag, ask, partial(self._fallback, tag, staleness))
+
+    # Upstream's answer
+
+    async def _current(self, tag: ManifestInRegistry, staleness: Staleness) -> ResolvedTag:
+        try:
+            return ResolvedTag(await self._ask(tag))
+        except ContentUnknown as error:
+            if staleness is Staleness.NEVER or (kept := await self._kept(tag)) is None:
+                raise
+            return ResolvedTag(kept, error)
+        except (UpstreamUnavailable, SourceLied) as error:
+            raise NoAnswer(error, is_outage=isinstance(error, UpstreamDown)) from None
+
+    async def _ask(self, tag: ManifestInRegistry) -> Resolution:
+        """Resolve a tag, and record an answer that is no consent."""
+        scope = scope_of(tag)
+        ledger = self._gate.ledger
+        # Other nodes would only be refused too, and registries count the 401s of an address.
+        is_private = ledger.record(scope).is_refused and await self._lookups.upstream.node_secret(tag) is None
+        watched = replace(tag, on_refusal=partial(self._refuse, tag, Identity(tag.authorization)))
+        try:
+            return await self._manifests.resolve(watched, NoDelegate() if is_private else None)
+        except (UpstreamRefused, UpstreamRejected, ContentUnknown, SourceLied) as answer:
+            if tag.authorization is None and isinstance(answer, UpstreamRefused):
+                ledger.record_closed(scope, answer)
+            if self._manifests.pull_through:
+                await self._take_back(tag, answer)
+            raise
+
+    async def _take_back(self, tag: ManifestInRegistry, answer: PeerdError) -> None:
+        """Upstream got the client's credential, and this node's if there was none or it was refused."""
+        identities = (Identity(tag.authorization), await self._lookups.node_identity(tag))
+        credentials = [one for one in identities if one is not None and one != ANONYMOUS]
+        if reach_of(answer) is Reach.SCOPE:
+            for identity in credentials:
+                await self._refuse(tag, identity)
+        # Perhaps only the tag was deleted. Consent is for the manifest that it stood for, so that decides.
+        elif credentials and (known := await self._manifests.last_seen(tag)):
+            subject, manifest = self._requests.manifest(replace(tag, reference=known.digest or ""))
+            await self._gate.answers.ask_again(subject, manifest, credentials[0])
+
+    async def _refuse(self, tag: ManifestInRegistry, identity: Identity) -> None:
+        await self._gate.answers.refuse(in_repository(tag, identity), identity)
+
+    # Without an answer
+
+    async def _fallback(self, tag: ManifestInRegistry, staleness: Staleness) -> Fallback[ResolvedTag] | None:
+        if staleness is Staleness.NEVER or (known := await self._last_known(tag)) is None:
+            return None
+
+        async def serve(reason: PeerdError) -> ResolvedTag:
+            return ResolvedTag(known, reason)
+
+        return Fallback(serve, staleness is Staleness.IN_OUTAGE, SILENT_IMAGE_SECONDS, is_reusable=False)
+
+    async def _kept(self, tag: ManifestInRegistry) -> Resolution | None:
+        return await self._gate.kept.resolution(Name.of_tag(tag.registry, tag.repository, str(tag.reference)))
+
+    async def _last_known(self, tag: ManifestInRegistry) -> Resolution | None:
+        is_here = partial(self._is_here, tag)
+        seen, kept = await asyncio.gather(self._manifests.last_known(tag, is_here), self._kept(tag))
+        if seen is None or kept is None:
+            return seen or kept
+        if kept.seen_at and seen.digest != kept.digest and not await is_here(seen):
+            return kept  # A newer version may be complete only for another platform.
+        return max(seen, kept, key=lambda one: one.seen_at)
+
+    async def _is_here(self, tag: ManifestInRegistry, found: Resolution) -> bool:
+        """Whether containerd has a version of a tag, and the client may read all of it during an outage."""
+        if found.digest is None:
+            return False
+        subject, manifest = self._requests.manifest(by_digest(tag, found.digest))
+        if not (parts := self._gate.ledger.parts_in_containerd(found.digest, subject.scope)):
+            return False
+        if subject.is_open_in_outage:
+            return True
+        version: Version[ManifestStat | None] = Version(manifest.key, None)
+        for identity in filter(None, (*subject.identities, await manifest.node_identity())):
+            may_read = await self._gate.fallbacks.may_read(subject, identity, version)
+            if may_read and not await self._gate.ledger.is_any_refused(subject, identity, parts):
+                return True
+        return False
