@@ -86,6 +86,7 @@ class Keeping:
             kept, fetcher.fetch, preparing.unpacker, is_refused=fetcher.is_refused, interval_seconds=interval, rng=rng
         )
         if settings.keep_file is None:
+            preparing.unpacker.end_take_overs()
             kept.set_entries([])
             kept.holdings.give_up(set(kept.holdings))
         else:

@@ -107,6 +107,8 @@ class Keeper:
         for progress in filter(self._has_lapsed, self._progress.values()):
             progress.state = "waiting"
             progress.due_at = 0.0
+        if self._kept.is_complete and all(one.is_hashed or one.failures for one in self._progress.values()):
+            self._unpacker.end_take_overs()
 
     def _has_lapsed(self, progress: Progress) -> bool:
         """Whether a goal was ready, but a pull would no longer work without upstream."""

@@ -31,8 +31,8 @@ these states:
     any          it is tentative, and for 5 s no node has pulled it          given up
                  an hour has passed, or four newer ones wait for a pull      given up
 
-Its lease is deleted when it is given up, and when containerd has pulled it. A restart forgets all versions. The leases
-of the previous incarnation are deleted after two minutes. A kept image takes its snapshots over before that.
+Its lease is deleted when it is given up, and when containerd has pulled it. A restart forgets all versions. Kept images
+take their snapshots over at once. The previous incarnation's leases are deleted two minutes after all are hashed.
 
 The modules
 -----------

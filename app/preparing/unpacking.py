@@ -7,6 +7,7 @@ this. The kubelet cannot free leased space. So leases are short and renewed, and
 
 import asyncio
 import logging
+import math
 import os
 import time
 from collections.abc import Callable, Coroutine
@@ -42,7 +43,7 @@ WORK_SECONDS = 3600.0
 """The lease of the layers in progress, which cannot be renewed."""
 
 INHERITED_SECONDS = 120.0
-"""How long the leases of an earlier incarnation stay, so that kept images can take their snapshots over."""
+"""How long the leases of an earlier incarnation stay after `end_take_overs`, for images where that has failed."""
 
 TAKEN_OVER_AT_ONCE = 4
 
@@ -141,6 +142,7 @@ class Unpacker:
         self._obsolete: dict[str, float] = {}  # Leases, and from when they may be deleted.
         self._has_leases = asyncio.Event()
         self._has_inherited = asyncio.Event()
+        self._take_overs_ended = asyncio.Event()
         self._one_kept_image = asyncio.Lock()
         self._one_layer = asyncio.Lock()
         self._taking_over = asyncio.Semaphore(TAKEN_OVER_AT_ONCE)
@@ -164,7 +166,7 @@ class Unpacker:
     async def take_over(self, owner: Owner, image: ImageReference) -> None:
         """Make `holds` true if the previous incarnation has left all snapshots of an image. It waits for no turn.
 
-        If that fails, they are deleted after INHERITED_SECONDS, and `unpack` makes them again.
+        If that fails, `unpack` finds them or makes them again.
         """
         await self._has_inherited.wait()
         if not self._obsolete:
@@ -173,11 +175,16 @@ class Unpacker:
             async with self._taking_over, self._connect() as containerd:
                 await self._find_folder(containerd)
                 plan = await _plan_of(ImageCopy(self._copies, image), image)
-                if await containerd.unpacked(plan.layers) == len(plan.layers):
-                    self._plans[owner] = plan
-                    (await self._hold(containerd, owner, plan)).is_complete = True
+                holding = await self._hold(containerd, owner, plan)  # First, or they could go after the check.
+                holding.is_complete = await containerd.unpacked(plan.layers) == len(plan.layers)
         except (PeerdError, OSError) as error:
             log.debug("the snapshots of %s are not taken over: %s", image, error)
+        finally:
+            self._give_up_incomplete(owner)
+
+    def end_take_overs(self) -> None:
+        """Note that no further `take_over` is expected, so that the previous incarnation's leases can go."""
+        self._take_overs_ended.set()
 
     async def unpack(self, owner: Owner, image: ImageReference) -> None:
         """Make `holds` true. It may be cancelled. Raises Unsuitable, or another PeerdError if a retry may work."""
@@ -205,7 +212,7 @@ class Unpacker:
                 raise Unobtainable(f"the cache cannot be read: {error}") from error
             finally:
                 turns.publish(False)
-                self._give_up(lambda one: one.owner == owner and not one.is_complete)
+                self._give_up_incomplete(owner)
 
     async def _unpack(self, containerd: Snapshots, turns: Turns, owner: Owner, image: ImageReference) -> None:
         copy = ImageCopy(self._copies, image)
@@ -334,15 +341,20 @@ class Unpacker:
     # Leases
 
     async def inherit(self) -> None:
-        """Find the leases of the previous incarnation. They are deleted after INHERITED_SECONDS."""
+        """Find the leases of the previous incarnation. Until `end_take_overs`, they go only if the disk is short."""
         try:
             async with self._connect() as containerd:
-                for lease in await containerd.leases(self._settings.node_name):
-                    self._discard(lease, INHERITED_SECONDS)
+                leases = await containerd.leases(self._settings.node_name)
+            for lease in leases:
+                self._discard(lease, math.inf)
         except ContainerdUnavailable as error:
             log.debug("earlier leases are left to expire: %s", error)
+            return
         finally:
             self._has_inherited.set()
+        await self._take_overs_ended.wait()
+        for lease in self._obsolete.keys() & leases:
+            self._discard(lease, INHERITED_SECONDS)
 
     async def run(self) -> None:
         """Renew and delete leases, until cancelled. Without any, this does nothing."""
@@ -413,6 +425,9 @@ class Unpacker:
         for holding in [one for one in self._holdings if is_chosen(one)]:
             self._holdings.remove(holding)
             self._discard(holding.lease)
+
+    def _give_up_incomplete(self, owner: Owner) -> None:
+        self._give_up(lambda one: one.owner == owner and not one.is_complete)
 
     def _discard(self, lease: str, after_seconds: float = 0.0) -> None:
         self._obsolete[lease] = time.monotonic() + after_seconds

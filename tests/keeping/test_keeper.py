@@ -61,8 +61,10 @@ async def test_attempt_that_a_defect_has_interrupted_begins_again() -> None:
 
 @in_virtual_time
 async def test_snapshots_are_taken_over_before_upstream_is_asked_and_the_copy_is_hashed() -> None:
-    async def fetch(_progress: Progress) -> None:
-        await asyncio.sleep(3600)
+    async def fetch(progress: Progress) -> None:
+        await asyncio.sleep(100)
+        progress.is_hashed = True
+        await asyncio.sleep(100)
 
     goal, digest = Goal(parse_reference("reg.test/app:v1"), unpack=True), f"sha256:{'a' * 64}"
     kept = MagicMock(goals={goal.id: goal}, holdings=Holdings(MagicMock(), {goal.id: Holding(digest, 0.0, {})}))
@@ -70,7 +72,10 @@ async def test_snapshots_are_taken_over_before_upstream_is_asked_and_the_copy_is
     keeper = Keeper(kept, fetch, unpacker, is_refused=lambda _goal: False, interval_seconds=60, rng=random.Random(1))
     async with Tasks() as tasks:
         tasks.create_task(keeper.run(), name="kept goals")
-        await asyncio.sleep(1)
+        await asyncio.sleep(99)
+        assert (unpacker.take_over.called, unpacker.end_take_overs.called) == (True, False)
+        await asyncio.sleep(3)
+        assert unpacker.end_take_overs.called
     unpacker.take_over.assert_awaited_once_with(
         Owner(goal.id, is_kept=True), parse_reference(f"reg.test/app:v1@{digest}")
     )

@@ -74,6 +74,9 @@ class Node:
     def drop_downloads(self) -> None:
         pass
 
+    def end_take_overs(self) -> None:
+        pass
+
     async def ask(self, name: str, _call: object, question: GoalQuestion) -> object:
         self.cluster.counts["questions"] += 1
         await asyncio.sleep(0.01)

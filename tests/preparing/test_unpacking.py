@@ -175,25 +175,27 @@ async def test_leases_are_renewed_until_the_goal_or_the_node_ends(
         await node.unpacker.unpack(goal, first)
     assert snapshots(containerd) == 2
     assert all("gc.expire" in line for line in containerd.ctr("leases", "ls").stdout.splitlines()[1:])
-    async with running(containerd, tmp_path):
+    async with running(containerd, tmp_path) as node:
+        node.unpacker.end_take_overs()
         await until(lambda: not (leases(containerd) or snapshots(containerd) or containerd.blobs()))
 
 
-async def test_next_incarnation_takes_complete_snapshots_over_even_during_a_pull(
+async def test_next_incarnation_takes_complete_snapshots_over_however_late(
     containerd: Containerd, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     image, other = build_image(seed=1), build_image(seed=2)
     containerd.start()
     async with running(containerd, tmp_path) as node:
         await node.unpacker.unpack(*node.images.add(image, "kept"))
+        await until(lambda: len(leases(containerd)) == 1)
     monkeypatch.setattr(unpacking, "INHERITED_SECONDS", 0.0)
-    containerd.ctr("snapshots", "prepare", "extract-1 sha256:0")  # During a pull, no lease is deleted.
     inherited = leases(containerd)
     async with running(containerd, tmp_path) as node:
         kept, never_unpacked = node.images.add(image, "kept"), node.images.add(other, "kept")
-        for one in (kept, never_unpacked):
-            await node.unpacker.take_over(*one)
-        containerd.ctr("snapshots", "rm", "extract-1 sha256:0")
+        await node.unpacker.take_over(*never_unpacked)
+        await until(lambda: leases(containerd) == inherited)  # So the node has deleted the leases that were due.
+        await node.unpacker.take_over(*kept)
+        node.unpacker.end_take_overs()
         await until(lambda: not inherited & leases(containerd))
         assert (node.unpacker.holds(*kept), node.unpacker.holds(*never_unpacked)) == (True, False)
         assert (snapshots(containerd), len(leases(containerd))) == (2, 1)
