@@ -188,7 +188,17 @@ async def _build(
 
     # What the node reports about itself
     savings = SavingsCounter(settings, copies)
-    health = Health(settings, release, store, cluster.others, dns=base.dns, metrics=metrics, disk=threads.disk)
+    health = Health(
+        settings,
+        release,
+        store,
+        cluster.others,
+        gossip=gossip,
+        cache=cache,
+        dns=base.dns,
+        metrics=metrics,
+        disk=threads.disk,
+    )
 
     def written_to_containerd(layer: BlobDescriptor) -> None:
         savings.unpacked(layer.size)

@@ -235,6 +235,13 @@ class Load(Document):
 
 
 @dataclass(frozen=True, slots=True)
+class HealthProbe(Document):
+    """Asks a neighbour for `NodeHealth`, in more than a jumbo frame: some networks drop only large packets."""
+
+    padding: str = " " * 9000
+
+
+@dataclass(frozen=True, slots=True)
 class NodeHealth(Document):
     """The findings of a node, and the neighbours that it cannot reach."""
 

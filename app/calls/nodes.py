@@ -37,11 +37,6 @@ class OtherNodes:
         others = self._gossip.members()[1:] if self._gossip else ()
         return {member.name: member.zone for member, state in others if state is MemberState.ALIVE and member.peer_addr}
 
-    def failed(self) -> list[str]:
-        """The names of the nodes that have left without a shutdown."""
-        others = self._gossip.members()[1:] if self._gossip else ()
-        return [member.name for member, state in others if state is MemberState.FAILED]
-
     def is_announced(self, key: str) -> bool:
         """Whether a live node advertises a key of `app.cache.advertised`."""
         return self._gossip is not None and bool(self._gossip.holders(key_hash(key)))

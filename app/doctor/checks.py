@@ -2,7 +2,6 @@
 
 import ctypes
 import datetime as dt
-import os
 import shutil
 import socket
 import ssl
@@ -13,15 +12,16 @@ from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
 
-from app.api.models import Cache, Status
+from app.api.models import Status
 from app.calls.table import LOAD
 from app.client import api
 from app.client.node import Node, NodeUnreachable, NotPeerd, fault_text, recognise
 from app.containerd.mirrors import mirror_url, node_url
 from app.doctor.certificate import check_certificate
 from app.doctor.chart import Release, worded
-from app.doctor.finding import Finding, counted, failed, ok, size_text, warning
-from app.doctor.mirroring import advise_igzip, check_logins, examine_mirroring, nearest_existing, observe_mirroring
+from app.doctor.disk import check_disk
+from app.doctor.finding import Finding, Severity, counted, failed, ok, warning
+from app.doctor.mirroring import advise_igzip, check_logins, examine_mirroring, observe_mirroring
 from app.doctor.overlaybd import check_overlaybd
 from app.errors import PeerdError
 from app.http1 import Connection, NotHttp, TlsHangUp, ask
@@ -30,8 +30,6 @@ from app.server.rejections import reason_of
 from app.settings import Address, Settings, TlsFiles
 from peerd_gossip.transport.tls import fault_of
 
-# With less free space, a disk that other programs also write to is practically full.
-_FREE_BYTES_MIN = 1 << 30
 _ANSWER_SECONDS = 5.0
 # Enough to find a closed port, without connecting to a thousand members.
 _MEMBERS_MAX = 32
@@ -63,7 +61,13 @@ def examine(
     if status is None or status.report is None:
         return Examination(findings, None)
     observed = [Finding.of_api(one) for one in status.report.findings]
-    return Examination([*findings, *(one for one in observed if one not in findings)], status.report.remedy)
+    checked = {_gist(one) for one in findings}
+    return Examination([*findings, *(one for one in observed if _gist(one) not in checked)], status.report.remedy)
+
+
+def _gist(finding: Finding) -> tuple[str, Severity, str]:
+    """What a check and the node say alike about one fault. The check may add figures."""
+    return finding.subject, finding.verdict, finding.advice or finding.seen
 
 
 def _checks(
@@ -141,6 +145,7 @@ def check_node(url: str, status: Status) -> Finding:
 class ListenerFacts:
     """Whether a member's listener can be reached from here. `listener` is `peer` or `gossip`.
 
+    `error` says why it does not answer, and `is_open` whether it has accepted the connection nevertheless.
     `tls_fault` says what is wrong between the member's certificate and this node's, as a clause about the member.
     """
 
@@ -149,6 +154,7 @@ class ListenerFacts:
     listener: str
     address: str
     error: str | None = None
+    is_open: bool = False
     tls_fault: str | None = None
 
 
@@ -178,6 +184,7 @@ def _check_listener(tls: ssl.SSLContext | None, listener: ListenerFacts) -> List
     address = Address.parse(listener.address)
     try:
         with socket.create_connection((address.host, address.port), timeout=_ANSWER_SECONDS) as connection:
+            listener = replace(listener, is_open=True)
             found = _tls_fault(connection, tls, listener.member) if tls is not None else None
             return replace(listener, tls_fault=found)
     except OSError as error:
@@ -227,14 +234,27 @@ def check_listeners(listeners: tuple[ListenerFacts, ...]) -> Iterator[Finding]:
 
 
 def _unreachable_listeners(subject: str, facts: list[ListenerFacts]) -> Iterator[Finding]:
-    for one in facts:
-        if one.error is None:
-            continue
-        if one.is_this_node:
-            advice = "check that members can reach the address in --advertise-host"
-        else:
-            advice = f"open TCP port {one.address.rpartition(':')[2]} between nodes"
-        yield failed(subject, f"{_owner(one)} does not answer at {one.address} ({one.error})", advice)
+    others = [one for one in facts if not one.is_this_node]
+    failures = [one for one in facts if one.error is not None]
+    if len(others) > 1 and all(one.error is not None for one in others):
+        failures = [one for one in failures if one.is_this_node]
+        seen = f"this node reaches none of {len(others)} other members; {_failure(others[0])}"
+        yield failed(subject, seen, _remedy(others[0]))
+    for one in failures:
+        yield failed(subject, _failure(one), _remedy(one))
+
+
+def _failure(listener: ListenerFacts) -> str:
+    what = "accepts a connection, but stalls" if listener.is_open else "does not answer"
+    return f"{_owner(listener)} {what} at {listener.address} ({listener.error})"
+
+
+def _remedy(listener: ListenerFacts) -> str:
+    if listener.is_open:
+        return "check the load of both nodes, and that the network drops no large packets (MTU)"
+    if listener.is_this_node:
+        return "check that members can reach the address in --advertise-host"
+    return f"open TCP port {listener.address.rpartition(':')[2]} between nodes"
 
 
 def _untrusting_listeners(subject: str, facts: list[ListenerFacts]) -> Iterator[Finding]:
@@ -263,40 +283,3 @@ def check_clock(now: dt.datetime) -> Finding:
     if state == _TIME_ERROR:
         return warning("clock", f"{summary}, not synchronised", "run chrony or systemd-timesyncd")
     return ok("clock", f"{summary}, synchronised")
-
-
-def check_disk(settings: Settings, cache: Cache | None) -> Finding:
-    """Whether the cache's disk is usable. A running node reports its own, as it may have other options and mounts."""
-    folder = Path(cache.dir) if cache and cache.dir else settings.cache_dir
-    existing = nearest_existing(folder)
-    advice = "set --cache-dir to a folder on a local disk that peerd can write to"
-    if cache is None:
-        if not os.access(existing, os.W_OK):
-            return failed("disk", f"{existing} cannot be written to by this user", advice)
-        disk = shutil.disk_usage(existing)
-        return _check_space(folder, disk.free, 0, settings.cache_size, settings.cache_min_free.bytes_of(disk.total))
-    # The node may be another user's, but nobody can write to a read-only disk.
-    with suppress(OSError):
-        if os.statvfs(folder).f_flag & os.ST_RDONLY:
-            return failed("disk", f"{folder} is on a read-only disk", advice)
-    # Older nodes report neither their folder nor its free space.
-    free = shutil.disk_usage(existing).free if cache.free_bytes is None else cache.free_bytes
-    return _check_space(folder, free, cache.used_bytes, cache.quota_bytes, cache.min_free_bytes or 0)
-
-
-def _check_space(folder: Path, free_bytes: int, used_bytes: int, quota_bytes: int, min_free_bytes: int) -> Finding:
-    """Whether there is space for the cache to grow to its limit."""
-    used = f"{size_text(used_bytes)} of {size_text(quota_bytes)}"
-    summary = f"{folder} has {size_text(free_bytes)} free on its disk; the cache uses {used}"
-    if free_bytes < min(_FREE_BYTES_MIN, quota_bytes):
-        return failed("disk", summary, "free some space, or set a smaller --cache-size")
-    room = free_bytes + used_bytes - min_free_bytes
-    if room >= quota_bytes:
-        return ok("disk", summary)
-    if min_free_bytes:
-        summary += f" and leaves {size_text(min_free_bytes)} free"
-    if room <= 0:
-        advice = "free some space, or lower --cache-min-free: the cache keeps only what is being transferred"
-    else:
-        advice = f"free some space, or set a smaller --cache-size: the cache cannot grow beyond {size_text(room)}"
-    return warning("disk", summary, advice)

@@ -4,13 +4,13 @@ To add a kind of finding, add an entry to `Health.by_kind` and its name to `FIND
 """
 
 import asyncio
-import time
+import logging
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
-from datetime import UTC, datetime
 from functools import partial
 
 from app.api import models
+from app.cache.chunk_cache import ChunkCache
 from app.calls.documents import Document, NodeHealth
 from app.calls.nodes import OtherNodes, UnknownToNode
 from app.calls.table import HEALTH
@@ -20,24 +20,28 @@ from app.containerd.store import ContainerdStore
 from app.containerd.store.pulls import Pull
 from app.doctor import causes
 from app.doctor.bypasses import Bypasses, is_host
-from app.doctor.certificate import check_certificate
 from app.doctor.chart import Release, worded
-from app.doctor.finding import Finding, Severity, warning
+from app.doctor.cluster import ClusterWatch
+from app.doctor.finding import Finding
 from app.doctor.lookups import WatchedDns
-from app.doctor.neighbours import Neighbours, fault_of, neighbours_of, why_unreachable
+from app.doctor.machines import Members
+from app.doctor.neighbours import why_unreachable
 from app.doctor.report import report_of, unmirrored_text
+from app.doctor.surroundings import Surroundings
 from app.doctor.watch import Disk, MirroringWatch
 from app.errors import PeerdError, Unobtainable, UpstreamUnresolved
-from app.observability.metrics import Metrics
+from app.observability.metrics import Metrics, value_of
 from app.operations.items import CLUSTER_SECONDS
 from app.settings import Settings
+from peerd_gossip import Gossip
 
-NEIGHBOUR_SECONDS = 10.0
-CERTIFICATE_SECONDS = 60.0
+log = logging.getLogger(__name__)
+
 DNS_SECONDS = 30.0
+LOG_SECONDS = 10.0
 
-JOINING_SECONDS = 60.0
-"""How long a new node may be alone."""
+_LOGGED_KINDS = ("certificate", "disk", "machines", "peers", "overlaybd")
+"""The watchers of the other kinds log by themselves."""
 
 FINDINGS_OF_KIND_MAX = 10
 
@@ -52,6 +56,8 @@ class Health:
         store: ContainerdStore,
         others: OtherNodes,
         *,
+        gossip: Gossip | None,
+        cache: ChunkCache,
         dns: WatchedDns,
         metrics: Metrics,
         disk: Disk,
@@ -64,10 +70,8 @@ class Health:
         self._store = store
         self._others = others
         self._dns = dns
-        self._disk = disk
-        self._neighbours = Neighbours(settings.node_name)
-        self._certificate: list[Finding] = []
-        self._started_at = time.monotonic()
+        self._cluster = ClusterWatch(settings, gossip, others) if gossip else None
+        self._surroundings = Surroundings(settings, cache, partial(value_of, metrics.not_kept), disk)
         self._asking: SingleFlight[None, models.Report] = SingleFlight()
 
     @asynccontextmanager
@@ -76,9 +80,12 @@ class Health:
         async with Tasks() as tasks:
             if self._settings.hosts:
                 tasks.keep_running(self.mirroring.run, name="checking containerd")
-            if not self._settings.alone:
-                tasks.keep_running(self._watch_neighbours, name="checking neighbours")
-            tasks.keep_running(self._watch_certificate, name="checking the certificate")
+            if self._cluster:
+                tasks.keep_running(self._cluster.watch_machines, name="checking machines")
+                tasks.keep_running(self._cluster.watch_neighbours, name="checking neighbours")
+            tasks.keep_running(self._surroundings.watch_files, name="checking files")
+            tasks.keep_running(self._surroundings.watch_disk, name="checking the disk")
+            tasks.keep_running(self._log_new_findings, name="logging findings")
             tasks.keep_running(self._watch_dns, name="checking DNS")
             with self._store.following_pulls(self._pulled):
                 yield
@@ -97,8 +104,11 @@ class Health:
         bypasses = self.bypasses.findings()
         found = {
             "mirroring": list(self.mirroring.faults.by_reason.values()),
-            "certificate": self._certificate,
-            "peers": self._neighbours.findings() or self._alone(),
+            "certificate": self._surroundings.certificate,
+            "disk": self._surroundings.disk,
+            "machines": self._cluster.of_machines() if self._cluster else [],
+            "peers": self._cluster.of_peers() if self._cluster else [],
+            "overlaybd": self._surroundings.overlaybd,
             "bypass": list(bypasses.values()),
             "unmirrored": [one for one in self._forecast() if one.subject not in bypasses],
             "login": self.mirroring.logins,
@@ -108,6 +118,14 @@ class Health:
     def of_node(self) -> models.Report:
         """The report of this node."""
         return report_of({self._settings.node_name: self._findings()}, {}, self._settings, self._release)
+
+    def members(self) -> Members:
+        """The members as operators see them, this node first; none if it runs alone."""
+        return self._cluster.members() if self._cluster else []
+
+    def absent_count(self) -> int:
+        """How many machines should have a node, and have none."""
+        return self._cluster.absent_count() if self._cluster else 0
 
     def unmirrored_text(self) -> str | None:
         """The registries from which containerd has images that this node does not mirror, and the remedy."""
@@ -122,7 +140,8 @@ class Health:
         answers, errors = await self._others.ask_all(names, HEALTH, Document(), CLUSTER_SECONDS)
         by_node = {name: [Finding.of_api(one) for one in answer.findings] for name, answer in answers.items()}
         by_node[self._settings.node_name] = self._findings()
-        unknown = dict.fromkeys(self._others.failed(), "it has left the cluster without a shutdown")
+        failed = self._cluster.failed() if self._cluster else []
+        unknown = dict.fromkeys(failed, "it has left the cluster without a shutdown")
         unknown |= dict.fromkeys(names.keys() - answers.keys(), "it did not answer in time")
         for name, error in errors.items():
             is_older = isinstance(error, UnknownToNode)
@@ -133,7 +152,8 @@ class Health:
         return [worded(one, self._release) for findings in self.by_kind().values() for one in findings]
 
     def _for_other_node(self, _request: Document) -> NodeHealth:
-        return NodeHealth(tuple(one.to_api([]) for one in self._findings()), self._neighbours.unreachable)
+        findings = tuple(one.to_api([]) for one in self._findings())
+        return NodeHealth(findings, self._cluster.unreachable if self._cluster else {})
 
     def _pulled(self, pull: Pull) -> None:
         self.bypasses.pulled(pull)
@@ -151,21 +171,16 @@ class Health:
                 )
         return findings
 
-    def _alone(self) -> list[Finding]:
-        has_tried = bool(self._settings.join) and time.monotonic() - self._started_at > JOINING_SECONDS
-        if self._settings.alone or not has_tried or self._others.live():
-            return []
-        advice = "if there are others, check --join, the ports between nodes, and the log for certificate errors"
-        return [warning("peers", "the node finds no other node", advice)]
-
-    async def _watch_neighbours(self) -> None:
+    async def _log_new_findings(self) -> None:
+        logged: list[Finding] = []
         while True:
-            await asyncio.sleep(NEIGHBOUR_SECONDS)
-            names = neighbours_of(self._settings.node_name, self._others.live())
-            answers, errors = await self._others.ask_all(names, HEALTH, Document())
-            # An older node does not know the call, but it has answered.
-            faults = {name: fault_of(error) for name, error in errors.items() if not isinstance(error, UnknownToNode)}
-            self._neighbours.record({name: answer.unreachable for name, answer in answers.items()}, faults)
+            await asyncio.sleep(LOG_SECONDS)
+            by_kind = self.by_kind()
+            findings = [one for kind in _LOGGED_KINDS for one in by_kind[kind]]
+            for finding in findings:
+                if finding not in logged:
+                    log.warning("%s", worded(finding, self._release).line)
+            logged = findings
 
     async def _watch_dns(self) -> None:
         while True:
@@ -174,9 +189,3 @@ class Health:
                 with suppress(OSError):
                     await self._dns.resolve(name, 443)
                     self.bypasses.resolved(name)
-
-    async def _watch_certificate(self) -> None:
-        while files := self._settings.tls:
-            finding = await self._disk(partial(check_certificate, files, self._settings.node_name, datetime.now(UTC)))
-            self._certificate = [] if finding.verdict is Severity.OK else [finding]
-            await asyncio.sleep(CERTIFICATE_SECONDS)

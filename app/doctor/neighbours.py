@@ -1,51 +1,81 @@
-"""Observes whether nodes can reach each other's peer listener, which gossip does not use. Pure.
+"""Observes whether nodes can reach each other's listeners, which Serf does not use. Pure.
 
 Each node regularly asks the two nodes next to it in the order of names, so the cost does not grow with the cluster.
-A response proves one direction, and says whether the neighbour fails in the other.
+A response proves one direction, and says whether the neighbour fails in the other. If both fail, the node asks the next
+two. A node that reaches none of them names itself, and blames no other.
 """
 
 import ssl
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
+from typing import NamedTuple
 
 from app.calls.documents import ReachFault
 from app.doctor.finding import Finding, failed
 from app.errors import SourceError
 from app.http1 import TlsHangUp
-from app.swarm.client.peer_client import Unreachable
+from app.swarm.client.peer_client import NotConnected
 
 FAILURES_MIN = 3
 """In a row. Gossip notices a dead node sooner, and a restart or a busy moment is over by then."""
 
-_WHY: Mapping[ReachFault, str] = {
-    "connection": "connections to its peer port fail",
-    "certificate": "the certificates of the two nodes are not accepted",
-    "silence": "its peer port does not respond",
+
+class Cause(NamedTuple):
+    """What fails, as a clause about one node and about all that this node asks, and what to do."""
+
+    of_one: str
+    of_all: str
+    advice: str
+
+
+PEER_PORT: Mapping[ReachFault, Cause] = {
+    "connection": Cause(
+        "connections to its peer port fail",
+        "connections to their peer ports fail",
+        "open the port of --peer-addr between nodes, and check the address that `peerd status` shows for it",
+    ),
+    "certificate": Cause(
+        "the certificates of the two nodes are not accepted",
+        "its certificate or theirs are not accepted",
+        "run `peerd doctor` on both, and give all nodes certificates from the same CA",
+    ),
+    "silence": Cause(
+        "its peer port is open, but requests stall",
+        "their peer ports are open, but requests stall",
+        "check its load, and that its network drops no large packets (MTU)",
+    ),
 }
-_ADVICE: Mapping[ReachFault, str] = {
-    "connection": "open the port of --peer-addr between nodes, and check the address that `peerd status` shows for it",
-    "certificate": "run `peerd doctor` on both, and give all nodes certificates from the same CA",
-    "silence": "check its load, and that no firewall drops packets for the port of --peer-addr",
+GOSSIP_PORT: Mapping[ReachFault, Cause] = {
+    "connection": Cause(
+        "connections to its gossip port fail",
+        "connections to their gossip ports fail",
+        "open the port of --gossip-addr between nodes, or they do not learn what the others have",
+    ),
+    "silence": Cause(
+        "its gossip port is open, but its list of content does not arrive",
+        "their gossip ports are open, but their lists of content do not arrive",
+        "check the logs for the reason, and that the network drops no large packets (MTU)",
+    ),
 }
 
 
-def neighbours_of(me: str, others: Iterable[str]) -> set[str]:
-    """The nodes before and after this one, in a ring."""
+def neighbours_of(me: str, others: Iterable[str], distance: int = 1) -> set[str]:
+    """The nodes this far before and after this one, in a ring."""
     ring = sorted({me, *others})
     place = ring.index(me)
-    return {ring[place - 1], ring[(place + 1) % len(ring)]} - {me}
+    return {ring[(place + step) % len(ring)] for step in (-distance, distance)} - {me}
 
 
 def fault_of(error: SourceError) -> ReachFault:
     """The kind of a failed request to a node."""
     if isinstance(error.__cause__, ssl.SSLError | TlsHangUp):
         return "certificate"
-    return "connection" if isinstance(error, Unreachable) else "silence"
+    return "connection" if isinstance(error, NotConnected) else "silence"
 
 
 def why_unreachable(error: SourceError) -> str:
     """A clause about the node that did not answer."""
-    return _WHY[fault_of(error)]
+    return PEER_PORT[fault_of(error)].of_one
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,27 +85,43 @@ class _Failures:
 
 
 class Neighbours:
-    """What this node and its neighbours have seen of each other."""
+    """What this node and its neighbours have seen of each other at one port, whose `causes` are given."""
 
-    def __init__(self, me: str) -> None:
+    def __init__(self, me: str, causes: Mapping[ReachFault, Cause]) -> None:
         self._me = me
+        self._causes = causes
         self._failures: dict[str, _Failures] = {}
+        self._reaches_nobody = False
         self._complaints: set[ReachFault] = set()
 
     def record(self, answers: Mapping[str, Mapping[str, ReachFault]], faults: Mapping[str, ReachFault]) -> None:
-        """Take one round: the `unreachable` of each neighbour that has answered, and why the others have not."""
+        """Take one round: the `unreachable` of each node that has answered, and why the others have not."""
         earlier = {name: one.in_a_row for name, one in self._failures.items()}
         self._failures = {name: _Failures(earlier.get(name, 0) + 1, fault) for name, fault in faults.items()}
+        self._reaches_nobody = not answers and len(faults) > 1
         self._complaints = {unreachable[self._me] for unreachable in answers.values() if self._me in unreachable}
 
     @property
     def unreachable(self) -> dict[str, ReachFault]:
-        """The neighbours that this node cannot reach."""
-        return {name: one.fault for name, one in self._failures.items() if one.in_a_row >= FAILURES_MIN}
+        """The neighbours that this node cannot reach, although it reaches others."""
+        return {} if self._reaches_nobody else self._lasting()
 
     def findings(self) -> list[Finding]:
         """Both sides use the same words, so that the cluster's list has one finding for a node."""
+        if self._reaches_nobody:
+            return self._of_this_node()
         faults = [*((self._me, fault) for fault in sorted(self._complaints)), *sorted(self.unreachable.items())]
         return [
-            failed(f"node {name}", f"peers cannot reach it: {_WHY[fault]}", _ADVICE[fault]) for name, fault in faults
+            failed(f"node {name}", f"peers cannot reach it: {self._causes[fault].of_one}", self._causes[fault].advice)
+            for name, fault in faults
         ]
+
+    def _of_this_node(self) -> list[Finding]:
+        lasting = self._lasting()
+        if len(lasting) < len(self._failures):
+            return []
+        causes = [self._causes[fault] for fault in sorted(set(lasting.values()))]
+        return [failed(f"node {self._me}", f"it reaches no peer: {one.of_all}", one.advice) for one in causes]
+
+    def _lasting(self) -> dict[str, ReachFault]:
+        return {name: one.fault for name, one in self._failures.items() if one.in_a_row >= FAILURES_MIN}

@@ -23,7 +23,7 @@ _MIB_PER_SECOND = (1, 2.5, 5, 10, 16, 31, 46, 61, 76, 91, 121, 151, 226, 301, 45
 
 # Every reason has a counter from the start, at 0: Prometheus sees no increase in a series that begins at 1.
 FILTER_REFUSALS = ("claims_everything", "impostor", "index_full", "malformed", "member", "oversize", "protocol")
-FINDING_KINDS = ("mirroring", "certificate", "peers", "bypass", "unmirrored", "login")
+FINDING_KINDS = ("mirroring", "certificate", "disk", "machines", "peers", "overlaybd", "bypass", "unmirrored", "login")
 FINDING_VERDICTS = ("warning", "failed")
 GOAL_REASONS = ("kept", "prepared")
 GOAL_STATES = ("waiting", "fetching", "unpacking", "ready", "failed", "skipped")
@@ -111,7 +111,7 @@ class Metrics:
             "Chunks with a wrong checksum, by source.",
             source=[kind.value for kind in SourceKind],
         )
-        self._not_kept = counter(
+        self.not_kept = counter(
             "peerd_chunks_not_kept_total",
             "Chunks that could not be written to the cache's disk; they were served from memory and are not cached.",
         )
@@ -177,6 +177,10 @@ class Metrics:
             "peerd_certificate_expiry_timestamp_seconds",
             "Expiry time of this node's certificate, in seconds since the epoch; 0 without a certificate.",
         )
+        self.certificate_lifetime = gauge(
+            "peerd_certificate_lifetime_seconds",
+            "Time from the beginning of this node's certificate to its expiry; 0 without a certificate.",
+        )
         self.tasks = gauge(
             "peerd_tasks",
             "Tasks on the event loop. A number that grows and does not fall while the node is idle indicates a leak.",
@@ -233,7 +237,7 @@ class Metrics:
 
     def was_not_kept(self) -> None:
         """Count a chunk that could not be written to disk."""
-        self._not_kept.inc()
+        self.not_kept.inc()
 
     def refused(self, reason: str) -> None:
         """Count a request to an upstream server that is not allowed."""

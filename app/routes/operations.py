@@ -76,12 +76,12 @@ def _refresh_gauges(node: Node) -> None:
     if node.certificates is not None:
         node.certificates.refresh()
         metrics.certificate_expiry.set(node.certificates.in_use.expires_at)
-    seen = None if node.gossip is None else node.gossip.statistics()
-    members = seen.members if seen else {MemberState.ALIVE: 1}
-    for state in MemberState:
-        metrics.members.labels(state.value).set(members.get(state, 0))
-    if seen is None:
+        metrics.certificate_lifetime.set(node.certificates.in_use.lifetime)
+    for state, count in _member_counts(node).items():
+        metrics.members.labels(state).set(count)
+    if node.gossip is None:
         return
+    seen = node.gossip.statistics()
     metrics.index_keys.set(seen.index_keys)
     for counter, value in (
         (metrics.gossip_bytes.labels("sent"), seen.bytes_sent),
@@ -91,6 +91,11 @@ def _refresh_gauges(node: Node) -> None:
         *((metrics.filters_refused.labels(reason), count) for reason, count in seen.refused.items()),
     ):
         _raise_to(counter, value)
+
+
+def _member_counts(node: Node) -> dict[str, int]:
+    states = [state for _, state in node.health.members()] or [MemberState.ALIVE]
+    return {state.value: states.count(state) for state in MemberState}
 
 
 def _raise_to(counter: prometheus_client.Counter, value: int) -> None:
@@ -104,7 +109,6 @@ async def get_status(request: Request) -> models.Status:
     own = _own_load(node)
     load = _member_load_of(own)
     asked = node.containerd_asked_at
-    by_state = Counter(state.value for _, state in node.gossip.members()) if node.gossip else Counter(alive=1)
     return models.Status(
         node=models.Node(
             name=settings.node_name,
@@ -130,7 +134,7 @@ async def get_status(request: Request) -> models.Status:
             chunks=node.cache.chunks,
         ),
         bytes=models.Bytes(served=load.served, received=load.received, uploaded=load.uploaded),
-        members=models.MemberCounts(alive=by_state["alive"], failed=by_state["failed"], left=by_state["left"]),
+        members=models.MemberCounts(**_member_counts(node)),
         transfers=len(node.transfers),
         saved_upstream_bytes=own.delivered - own.upstream,
         balance=load.balance,
@@ -161,7 +165,7 @@ async def list_members(request: Request) -> models.MemberList:
         return models.MemberList(members=[alone])
     members = []
     round_trips = await gossip.round_trips()
-    for member, state in gossip.members():
+    for member, state in node.health.members():
         me = member.name == gossip.me.name
         known = node.operations.loads.of(member.name)
         members.append(
@@ -199,7 +203,7 @@ async def list_items(request: Request, *, all_nodes: bool, limit: int) -> models
     if not all_nodes or node.gossip is None:
         own = await node.operations.items.for_client(limit)
         return models.ItemList(items=own.items, total=own.total, nodes=1, missing=[])
-    _, *others = node.gossip.members()
+    _, *others = node.health.members()
     expected = [member.name for member, state in others if state is not MemberState.LEFT]
     return await node.operations.cluster_items.for_client(limit, expected)
 

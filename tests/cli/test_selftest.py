@@ -3,10 +3,12 @@
 import json
 import socket
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
 from app.cli.commands import selftest
+from app.errors import Unobtainable
 from tests.cli.conftest import Peerd
 from tests.conftest import Cluster
 from tests.support.nodes import AtLeast
@@ -64,6 +66,14 @@ def test_error_names_the_cause_if_no_node_gets_the_file(peerd: Peerd, cluster: C
     with socket.create_server(("127.0.0.1", int(option.rpartition(":")[2]))):
         error = peerd("selftest", "--node", f"http://{nodes[0].netloc}", "--registry", option).error(1)
     assert "Address already in use; free the port" in error
+
+
+def test_node_without_a_peer_does_not_blame_the_address_of_the_command() -> None:
+    error = "127.0.0.1:5007 cannot be reached"
+    nodes = [Mock(state="failed", error=error, done_bytes=0) for _ in range(2)]
+    nodes[0].name, nodes[1].name = "a", "b"
+    with pytest.raises(Unobtainable, match=f"a failed: {error}\nb failed: no peer sent it the file\n"):
+        selftest._report(Mock(nodes=nodes), 0, 5007)
 
 
 def test_missing_option_is_named(peerd: Peerd) -> None:

@@ -13,7 +13,7 @@ import pytest
 from app.api.models import Cache
 from app.client.node import Node, NodeUnreachable, NotPeerd
 from app.containerd.config import ContainerdConfig, plugin_section
-from app.doctor import checks
+from app.doctor import checks, disk
 from app.doctor.checks import ListenerFacts
 from app.doctor.finding import ok
 from app.doctor.mirroring import ConfigFacts, ContainerdFacts, MirrorFileFacts, MirroringFacts, examine_mirroring
@@ -54,21 +54,25 @@ def report(**faults: Any) -> list[str]:
     node = Mock(state=given("state", "ready"), version="1.0.0", membership=given("membership", "serf"))
     node.doors.http = "127.0.0.1:30000"
     members = SimpleNamespace(alive=given("alive", 3), failed=given("failed", 0))
-    status = SimpleNamespace(node=node, members=members, report=None, cache=Cache(**CACHE | given("disk", {})))
+    status = SimpleNamespace(
+        node=node, members=members, report=given("observed", None), cache=Cache(**CACHE | given("disk", {}))
+    )
     settings = SETTINGS.model_copy(update=given("tls", TLS))
-    with patch.multiple(
-        checks,
-        recognise=Mock(side_effect=[given("node", None), given("endpoint", None)]),
-        api=Mock(status=Mock(return_value=status)),
-        observe_listeners=Mock(return_value=given("listeners", LISTENERS)),
-        check_certificate=Mock(return_value=CERTIFICATE),
-        ctypes=Mock(**{"CDLL.return_value.adjtimex.return_value": given("adjtimex", 0)}),
-        os=Mock(access=Mock(return_value=False), statvfs=Mock(side_effect=OSError)),
-        shutil=Mock(wraps=shutil, which=Mock(return_value=given("igzip", "/usr/bin/igzip"))),
-        nearest_existing=lambda folder: folder.parent,
-        mirror_url=Mock(return_value=URL),
-        check_overlaybd=Mock(return_value=None),
-        observe_mirroring=Mock(return_value=replace(MIRRORING, **faults)),
+    files = Mock(access=Mock(return_value=False), statvfs=Mock(side_effect=OSError))
+    with (
+        patch.multiple(disk, os=files, nearest_existing=lambda folder: folder.parent),
+        patch.multiple(
+            checks,
+            recognise=Mock(side_effect=[given("node", None), given("endpoint", None)]),
+            api=Mock(status=Mock(return_value=status)),
+            observe_listeners=Mock(return_value=given("listeners", LISTENERS)),
+            check_certificate=Mock(return_value=CERTIFICATE),
+            ctypes=Mock(**{"CDLL.return_value.adjtimex.return_value": given("adjtimex", 0)}),
+            shutil=Mock(wraps=shutil, which=Mock(return_value=given("igzip", "/usr/bin/igzip"))),
+            mirror_url=Mock(return_value=URL),
+            check_overlaybd=Mock(return_value=None),
+            observe_mirroring=Mock(return_value=replace(MIRRORING, **faults)),
+        ),
     ):
         return "\n".join(map(str, checks.examine(settings, Node(URL), Path(), NOW).findings)).splitlines()
 
@@ -79,6 +83,13 @@ def test_good_node_has_only_ok_findings() -> None:
 
 def test_node_without_peers_gets_a_warning() -> None:
     assert report(mirrors=(), listeners=(), tls={}, membership="alone", alive=1) == GOLDEN["no mirrors and no peers"]
+
+
+def test_fault_that_the_node_reports_too_is_shown_once() -> None:
+    found = [disk.space_fault(0, 0, 1), disk.REFUSES_CHUNKS]
+    observed = SimpleNamespace(findings=[one.to_api([]) for one in found if one], remedy=None)
+    lines = report(disk={"free_bytes": 10 << 20}, observed=observed)
+    assert [line for line in lines if "disk: " in line] == [*GOLDEN["the disk is full"], str(disk.REFUSES_CHUNKS)]
 
 
 def test_metric_has_all_reasons() -> None:
@@ -154,6 +165,15 @@ FAULTS: dict[str, dict[str, object]] = {
     "a member has failed": {"failed": 1},
     "a peer's port is closed": {"listeners": with_unreachable(2, "timed out")},
     "its own gossip port is not at the advertised address": {"listeners": with_unreachable(1, "Connection refused")},
+    "a peer's connection stalls": {
+        "listeners": (*LISTENERS[:2], replace(LISTENERS[2], error="timed out", is_open=True), LISTENERS[3])
+    },
+    "this node reaches no other": {
+        "listeners": (
+            *with_unreachable(2, "timed out"),
+            ListenerFacts("node-c", False, "peer", "10.0.0.3:5001", "timed out"),
+        )
+    },
     "members of another CA": {"listeners": with_distrusted_members("its certificate was issued by another CA")},
     "the clock is not synchronised": {"adjtimex": 5},
     "the disk is full": {"disk": {"free_bytes": 10 << 20}},

@@ -10,19 +10,21 @@ from unittest.mock import MagicMock
 
 import pytest
 
+from app.cache.room import Disk, Room
 from app.calls.documents import NodeHealth
 from app.calls.nodes import UnknownToNode
 from app.containerd.store.pulls import Pull, PulledLayer
 from app.content.digest import Digest
-from app.doctor import causes, health
+from app.doctor import causes, cluster, health
 from app.doctor.finding import warning
 from app.doctor.health import Health
 from app.doctor.lookups import WatchedDns
 from app.errors import Unobtainable, UpstreamUnresolved, UpstreamUntrusted
 from app.observability.metrics import FINDING_KINDS, Metrics
 from app.settings import load_settings
-from app.swarm.client.peer_client import Unreachable
+from app.swarm.client.peer_client import NotConnected
 from app.upstream.policy.url import Address
+from peerd_gossip import Member, MemberState
 
 
 class Others:
@@ -31,12 +33,9 @@ class Others:
     def live(self) -> dict[str, str]:
         return dict.fromkeys("acde", "")
 
-    def failed(self) -> list[str]:
-        return ["f"]
-
     async def ask_all(self, names: Iterable[str], *_: object) -> tuple[dict[str, Any], dict[str, Any]]:
         sent = NodeHealth((warning("r.test", "bypassed", "repair it").to_api([]),), {"b": "certificate"})
-        errors = {"a": UnknownToNode(), "e": Unreachable()}
+        errors = {"a": UnknownToNode(), "e": NotConnected()}
         answers = {"c": NodeHealth.from_json(sent.to_json())} if "c" in names else {}
         return answers, {name: error for name, error in errors.items() if name in names}
 
@@ -59,7 +58,21 @@ def dns() -> WatchedDns:
 def node(dns: WatchedDns) -> Health:
     settings = load_settings({"node_name": "b"}, {}).model_copy(update={"insecure_peers": True})
     store = MagicMock(unmirrored=())
-    return Health(settings, None, store, Others(), dns=dns, metrics=Metrics("b"), disk=asyncio.to_thread)
+    states = {"b": MemberState.ALIVE, "f": MemberState.FAILED}
+    members = [(Member(name, 1, f"{name}:5001", f"{name}:5002"), state) for name, state in states.items()]
+    gossip = MagicMock(members=lambda: members)
+    cache = MagicMock(room=Room(Disk(100, 50), 0, 50), quota=10)
+    return Health(
+        settings,
+        None,
+        store,
+        Others(),
+        gossip=gossip,
+        cache=cache,
+        dns=dns,
+        metrics=Metrics("b"),
+        disk=asyncio.to_thread,
+    )
 
 
 def test_metric_has_all_kinds(node: Health) -> None:
@@ -78,15 +91,17 @@ async def test_nodes_without_a_report_are_unknown(node: Health) -> None:
     }
 
 
-async def test_complaint_of_a_neighbour_is_a_finding_and_an_older_neighbour_is_none(
-    node: Health, monkeypatch: pytest.MonkeyPatch
+async def test_complaint_of_a_neighbour_is_listed_and_logged_once(
+    node: Health, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    monkeypatch.setattr(health, "NEIGHBOUR_SECONDS", 0)
+    monkeypatch.setattr(cluster, "ROUND_SECONDS", 0)
+    monkeypatch.setattr(health, "LOG_SECONDS", 0)
     async with node.watching():
         for _ in range(20):
             await asyncio.sleep(0)
         (finding,) = node.of_node().findings
     assert (finding.subject, "certificates" in finding.seen) == ("node b", True)
+    assert [message.partition(";")[0] for message in caplog.messages] == [f"node b: {finding.seen}"]
 
 
 async def test_finding_about_dns_ends_when_its_name_has_an_address(

@@ -16,9 +16,9 @@ from click.testing import CliRunner
 from app.api.models import Cache
 from app.cli import main
 from app.doctor.checks import (
-    check_disk,
     check_endpoint,
 )
+from app.doctor.disk import check_disk
 from app.doctor.finding import Severity, size_text
 from app.doctor.mirroring import observe_config, observe_containerd
 from app.settings import Settings, load_settings

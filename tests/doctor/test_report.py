@@ -1,4 +1,4 @@
-"""The findings of several nodes in one report, its remedy, and nodes that cannot reach each other."""
+"""The findings of several nodes in one report, and its remedy."""
 
 from dataclasses import replace
 
@@ -8,7 +8,6 @@ import yaml
 from app.cli.findings import show_remedy
 from app.doctor.chart import Release, remedy, worded
 from app.doctor.finding import Addition, Finding, Severity, failed, warning
-from app.doctor.neighbours import FAILURES_MIN, Neighbours, neighbours_of
 from app.doctor.report import report_of
 from app.settings import load_settings
 
@@ -75,21 +74,3 @@ def test_pod_is_restarted_to_install_mirror_files() -> None:
 
 def test_text_of_another_node_cannot_control_the_terminal() -> None:
     assert "\x1b" not in str(failed("\x1b[2J", "\x1b[2J", "\x1b[2J", "\x1b[2J"))
-
-
-@pytest.mark.parametrize(("others", "expected"), [("", ""), ("a", "a"), ("abde", "bd"), ("def", "df")])
-def test_neighbours_are_next_in_a_ring(others: str, expected: str) -> None:
-    assert neighbours_of("c", others) == set(expected)
-
-
-def test_unreachable_node_and_its_neighbour_report_the_same_until_it_answers() -> None:
-    asking, blocked = Neighbours("a"), Neighbours("b")
-    for _ in range(FAILURES_MIN):
-        assert asking.findings() == blocked.findings() == []
-        asking.record({}, {"b": "connection"})
-        blocked.record({"a": asking.unreachable}, {})
-    assert [one.subject for one in asking.findings()] == ["node b"]
-    assert blocked.findings() == asking.findings()
-    asking.record({"b": blocked.unreachable}, {})
-    blocked.record({"a": asking.unreachable}, {})
-    assert asking.findings() == blocked.findings() == []

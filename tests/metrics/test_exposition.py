@@ -63,6 +63,7 @@ PROMISED: dict[str, tuple[str, dict[str, set[str] | None]]] = {
     ),
     "peerd_stale_responses": ("counter", {"kind": {"file", "model", "tag"}}),
     "peerd_certificate_expiry_timestamp_seconds": ("gauge", {}),
+    "peerd_certificate_lifetime_seconds": ("gauge", {}),
     "peerd_goals": ("gauge", {"reason": set(get_args(GoalReason)), "state": set(get_args(GoalState))}),
     "peerd_kept_bytes": ("gauge", {}),
     "peerd_kept_missing_copies": ("gauge", {}),

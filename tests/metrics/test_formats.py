@@ -19,7 +19,7 @@ async def test_unknown_version_is_answered_in_the_oldest_text_format(accept: str
         certificates=None,
         gossip=None,
         goals=SimpleNamespace(refresh=lambda _metrics: None),
-        health=SimpleNamespace(by_kind=dict),
+        health=SimpleNamespace(by_kind=dict, members=list),
         savings=SimpleNamespace(unpacked_bytes=0, selftest_bytes=0),
     )
     request = Request({"type": "http", "app": SimpleNamespace(state=SimpleNamespace(node=node))})

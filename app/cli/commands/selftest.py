@@ -67,7 +67,7 @@ def command(*, settings: Settings, node: Node | None) -> None:
             api.purge(node, url, all_nodes=True)
     report = api.findings(node)
     try:
-        _report(preheat, registry.bytes_sent_of(file))
+        _report(preheat, registry.bytes_sent_of(file), port)
     finally:
         show_report(report, names_nodes=True)
     if any(one.verdict == "failed" for one in report.findings):
@@ -94,13 +94,17 @@ def _port(settings: Settings) -> int:
     raise BadRequest(f"start all nodes and this command with --registry {SELFTEST_REGISTRY}=http://127.0.0.1:5007")
 
 
-def _report(preheat: Preheat, served_bytes: int) -> None:
+def _report(preheat: Preheat, served_bytes: int, port: int) -> None:
     first, *others = preheat.nodes
     click.echo(f"{first.name}: {bytes_text(first.done_bytes)} from this command")
     for one in others:
         click.echo(f"{one.name}: {bytes_text(one.done_bytes)} from other nodes")
     if failed := [one for one in preheat.nodes if one.state == "failed"]:
-        lines = [f"{one.name} failed: {one.error}" for one in failed]
+        lines = []
+        for one in failed:
+            # A node that finds no peer with the file tries this command's address, at which only the first has it.
+            found_no_peer = one is not first and f"127.0.0.1:{port}" in (one.error or "")
+            lines.append(f"{one.name} failed: {'no peer sent it the file' if found_no_peer else one.error}")
         raise Unobtainable("\n".join([*lines, "run `peerd doctor` on these nodes"]))
     if served_bytes >= 2 * _SIZE_BYTES:
         raise Unobtainable(f"the nodes did not share: this command had to send {bytes_text(served_bytes)}")

@@ -93,6 +93,10 @@ class Unreachable(SourceUnavailable):
     """No connection to the node could be established, so no request was sent."""
 
 
+class NotConnected(Unreachable):
+    """The node's port has not even accepted the connection."""
+
+
 class Declined(SourceUnavailable):
     """The node responded, but not with the chunk or document."""
 
@@ -247,7 +251,7 @@ class PeerClient:
         key = member.name, member.peer_addr, certificates and certificates.generation
         method = "GET" if body is None else "POST"
         headers = {"Host": member.peer_addr, **self._headers, **headers}
-        failure: type[SourceUnavailable] = Unreachable
+        failure: type[SourceUnavailable] = NotConnected
         began = time.monotonic()
         silence_seconds = max(silence_seconds, self.delays.timeout())
         connect_seconds = self.delays.connect_seconds(member.name) if is_optional else CONNECT_SECONDS_MAX
@@ -256,6 +260,7 @@ class PeerClient:
             with pool.using(
                 key, lambda: idle or _connect(member, tls, self.delays, connect_seconds), asker
             ) as connection:
+                failure = Unreachable
                 if idle is None and tls is not None:
                     connection.in_thread(connection.shake_hands, silence_seconds)
                     self.delays.add(time.monotonic() - began)

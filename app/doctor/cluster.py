@@ -1,0 +1,146 @@
+"""A running node watches its place in the cluster: which machines have a node, and whether it reaches its neighbours.
+
+`machines` and `neighbours` judge what this module observes.
+"""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
+from contextlib import suppress
+
+from app.calls.documents import HealthProbe, ReachFault
+from app.calls.nodes import OtherNodes, UnknownToNode
+from app.calls.table import HEALTH
+from app.doctor.finding import Finding, warning
+from app.doctor.machines import Machines, Members
+from app.doctor.neighbours import GOSSIP_PORT, PEER_PORT, Neighbours, fault_of, neighbours_of
+from app.settings import Settings
+from app.upstream.policy import dns
+from app.upstream.policy.url import Address
+from peerd_gossip import Gossip, MemberState
+from peerd_gossip.member import split_address
+
+ROUND_SECONDS = 10.0
+
+LOOKUPS_PER_SECOND = 20
+"""Of all nodes together. In a large cluster, the answers are long, and each node asks less often."""
+
+CONNECT_SECONDS = 3.0
+
+JOINING_SECONDS = 60.0
+"""How long a new node may be alone."""
+
+_Round = tuple[dict[str, Mapping[str, ReachFault]], dict[str, ReachFault]]
+"""The arguments of `Neighbours.record`."""
+
+
+async def accepts(address: str) -> bool:
+    """Whether `host:port` accepts a TCP connection."""
+    with suppress(OSError, UnicodeError):
+        async with asyncio.timeout(CONNECT_SECONDS):
+            transport, _ = await asyncio.get_running_loop().create_connection(asyncio.Protocol, *split_address(address))
+            transport.close()
+            return True
+    return False
+
+
+class ClusterWatch:
+    """Observes the other nodes and machines, for a node that has gossip."""
+
+    def __init__(
+        self,
+        settings: Settings,
+        gossip: Gossip,
+        others: OtherNodes,
+        resolve: dns.Resolve = dns.resolve,
+        accepts: Callable[[str], Awaitable[bool]] = accepts,
+    ) -> None:
+        self._settings = settings
+        self._gossip = gossip
+        self._others = others
+        self._resolve = resolve
+        self._accepts = accepts
+        self._machines = Machines()
+        self._peer_ports = Neighbours(settings.node_name, PEER_PORT)
+        self._gossip_ports = Neighbours(settings.node_name, GOSSIP_PORT)
+        self._has_tried_to_join = False
+
+    def members(self) -> Members:
+        """Gossip's members. Those whose machine was removed on purpose have left, even without a shutdown."""
+        return self._machines.states(self._gossip.members())
+
+    def failed(self) -> list[str]:
+        """The names of the nodes that have left without a shutdown, and that no finding is about."""
+        return self._machines.unexplained(self._gossip.members())
+
+    def absent_count(self) -> int:
+        """How many machines should have a node, and have none."""
+        return len(self._machines.absent())
+
+    @property
+    def unreachable(self) -> dict[str, ReachFault]:
+        """The neighbours whose peer port this node cannot reach."""
+        return self._peer_ports.unreachable
+
+    def of_machines(self) -> list[Finding]:
+        """The findings about machines without a node."""
+        return self._machines.findings(self._gossip.members())
+
+    def of_peers(self) -> list[Finding]:
+        """The findings about nodes that do not reach each other."""
+        if self._has_tried_to_join and not self._machines.knows_all and not self._others.live():
+            advice = "if there are others, check --join, the ports between nodes, and the log for certificate errors"
+            return [warning("peers", "the node finds no other node", advice)]
+        return [*self._peer_ports.findings(), *self._gossip_ports.findings()]
+
+    async def watch_machines(self) -> None:
+        """Look up `--join`, forever."""
+        clock = asyncio.get_running_loop().time
+        began = clock()
+        while entries := self._settings.join_addresses:
+            answers = [await self._addresses_of(one.host, one.port) for one in entries]
+            members = self._gossip.members()
+            self._machines.record(answers, members, clock())
+            self._has_tried_to_join = clock() - began >= JOINING_SECONDS
+            await asyncio.sleep(max(ROUND_SECONDS, len(members) / LOOKUPS_PER_SECOND))
+
+    async def watch_neighbours(self) -> None:
+        """Ask the neighbours at both ports, forever."""
+        while True:
+            await asyncio.sleep(ROUND_SECONDS)
+            await self._ask(self._peer_ports, self._at_peer_port)
+            await self._ask(self._gossip_ports, self._at_gossip_port)
+
+    async def _addresses_of(self, host: str, port: int) -> Sequence[Address]:
+        try:
+            return await self._resolve(host, port)
+        except OSError:
+            return ()  # Gossip logs it.
+
+    async def _ask(self, port: Neighbours, ask: Callable[[Collection[str]], Awaitable[_Round]]) -> None:
+        me = self._settings.node_name
+        live = self._others.live()
+        answers, faults = await ask(neighbours_of(me, live))
+        if not answers:
+            answers, _ = await ask(neighbours_of(me, live, distance=2) - faults.keys())
+        port.record(answers, faults)
+
+    async def _at_peer_port(self, names: Collection[str]) -> _Round:
+        healths, errors = await self._others.ask_all(names, HEALTH, HealthProbe())
+        answers = {name: health.unreachable for name, health in healths.items()}
+        # An older node does not know the call, but it has answered.
+        answers |= {name: {} for name, error in errors.items() if isinstance(error, UnknownToNode)}
+        return answers, {name: fault_of(error) for name, error in errors.items() if name not in answers}
+
+    async def _at_gossip_port(self, names: Collection[str]) -> _Round:
+        answers: dict[str, Mapping[str, ReachFault]] = {}
+        faults: dict[str, ReachFault] = {}
+        for member, state in self._gossip.members():
+            if member.name not in names or state is not MemberState.ALIVE:
+                continue
+            if not await self._accepts(member.gossip_addr):
+                faults[member.name] = "connection"
+            elif self._gossip.filter_version(member) is not None:
+                answers[member.name] = {}
+            elif not self._peer_ports.findings():  # Wrong certificates and a stalled network stop both.
+                faults[member.name] = "silence"
+        return answers, faults

@@ -1,0 +1,74 @@
+"""Whether the cache's disk is usable: in detail for `peerd doctor`, and its faults for a running node's list."""
+
+import os
+import shutil
+from contextlib import suppress
+from dataclasses import replace
+from pathlib import Path
+
+from app.api.models import Cache
+from app.doctor.finding import Finding, Severity, failed, ok, size_text, warning
+from app.doctor.mirroring import nearest_existing
+from app.settings import Settings
+
+# With less free space, a disk that other programs also write to is practically full.
+_FREE_BYTES_MIN = 1 << 30
+
+_OTHER_FOLDER = "set --cache-dir to a folder on a local disk that peerd can write to"
+_FULL = failed("disk", "the cache's disk is full", "free some space, or set a smaller --cache-size")
+_NO_ROOM = warning(
+    "disk",
+    "other programs leave no room for the cache",
+    "free some space, or lower --cache-min-free: the cache keeps only what is being transferred",
+)
+REFUSES_CHUNKS = failed(
+    "disk", "the cache's disk refuses chunks, so other nodes do not get them", "repair the error that the log shows"
+)
+
+
+def check_disk(settings: Settings, cache: Cache | None) -> Finding:
+    """Whether the cache's disk is usable. A running node reports its own, as it may have other options and mounts."""
+    folder = Path(cache.dir) if cache and cache.dir else settings.cache_dir
+    existing = nearest_existing(folder)
+    if cache is None:
+        if not os.access(existing, os.W_OK):
+            return failed("disk", f"{existing} cannot be written to by this user", _OTHER_FOLDER)
+        disk = shutil.disk_usage(existing)
+        return _check_space(folder, disk.free, 0, settings.cache_size, settings.cache_min_free.bytes_of(disk.total))
+    # Older nodes report neither their folder nor its free space.
+    free = shutil.disk_usage(existing).free if cache.free_bytes is None else cache.free_bytes
+    min_free = cache.min_free_bytes or 0
+    return read_only_fault(folder) or _check_space(folder, free, cache.used_bytes, cache.quota_bytes, min_free)
+
+
+def read_only_fault(folder: Path) -> Finding | None:
+    """The node may be another user's, but nobody can write to a read-only disk. Blocks while the disk does."""
+    with suppress(OSError):
+        if os.statvfs(folder).f_flag & os.ST_RDONLY:
+            return failed("disk", f"{folder} is on a read-only disk", _OTHER_FOLDER)
+    return None
+
+
+def space_fault(free_bytes: int, room_bytes: int, quota_bytes: int) -> Finding | None:
+    """Whether the cache can hold nothing. The finding has no figures, so that those of all nodes are equal."""
+    if free_bytes < min(_FREE_BYTES_MIN, quota_bytes):
+        return _FULL
+    return _NO_ROOM if room_bytes <= 0 else None
+
+
+def _check_space(folder: Path, free_bytes: int, used_bytes: int, quota_bytes: int, min_free_bytes: int) -> Finding:
+    """Whether there is space for the cache to grow to its limit."""
+    used = f"{size_text(used_bytes)} of {size_text(quota_bytes)}"
+    summary = f"{folder} has {size_text(free_bytes)} free on its disk; the cache uses {used}"
+    room = free_bytes + used_bytes - min_free_bytes
+    fault = space_fault(free_bytes, room, quota_bytes)
+    if fault and fault.verdict is Severity.FAILED:
+        return replace(fault, seen=summary)
+    if room >= quota_bytes:
+        return ok("disk", summary)
+    if min_free_bytes:
+        summary += f" and leaves {size_text(min_free_bytes)} free"
+    if fault:
+        return replace(fault, seen=summary)
+    advice = f"free some space, or set a smaller --cache-size: the cache cannot grow beyond {size_text(room)}"
+    return warning("disk", summary, advice)

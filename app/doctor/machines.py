@@ -1,0 +1,113 @@
+"""Compares the members with the machines that should run peerd. Pure.
+
+A name in `--join` that has the address of a live member is taken as a list of machines, as the chart's headless Service
+is. Other entries only lead to the cluster: a seed, or a load balancer.
+
+DNS may fail, or return only some addresses. So a machine counts as absent only while answers confirm it, and as removed
+only by a complete answer: one that has all live members that were listed before.
+"""
+
+from collections.abc import Collection, Sequence
+from ipaddress import ip_address
+
+from app.doctor.finding import Finding, Severity
+from app.upstream.policy.url import Address
+from peerd_gossip import Member, MemberState
+from peerd_gossip.member import split_address
+
+STARTING_SECONDS = 45.0
+"""A pod is listed before its image is pulled, and while it restarts."""
+
+FAILED_SECONDS = 300.0
+"""Until then, a machine may still be slow to start, or be lost and wait for its deletion."""
+
+FORGET_SECONDS = 600.0
+"""An address that no answer has had for this long is unknown again."""
+
+Members = Sequence[tuple[Member, MemberState]]
+"""This node comes first."""
+
+
+class Machines:
+    """What `--join` has listed.
+
+    Attributes:
+        knows_all: whether all of `--join` is a list of machines, so that a node without peers may be the only one.
+    """
+
+    def __init__(self) -> None:
+        self.knows_all = False
+        self._listed_at: dict[Address, float] = {}
+        self._absent_since: dict[Address, float] = {}
+        self._removed: set[Address | None] = set()
+
+    def record(self, answers: Sequence[Collection[Address]], members: Members, now: float) -> None:
+        """Take the addresses of each entry of `--join`. An entry whose lookup has failed has none."""
+        live = _hosts(members, MemberState.ALIVE)
+        answered = {address for answer in answers for address in answer}
+        lists = [answer for answer in answers if not live.isdisjoint(answer)]
+        # A machine has an address of each family, and a member that advertises a name may be at any address.
+        versions = set() if None in live else {address.version for address in live if address}
+        self.knows_all = bool(versions) and len(lists) == len(answers)
+
+        is_complete = all(answers) and self._listed_at.keys() & live <= answered
+        for address in self._listed_at.keys() - answered:
+            if is_complete:
+                self._removed.add(address)
+            if is_complete or now - self._listed_at[address] > FORGET_SECONDS:
+                del self._listed_at[address]
+        self._removed &= _hosts(members, MemberState.FAILED) - answered
+        self._listed_at |= {address: now for answer in lists for address in answer if address.version in versions}
+        self._absent_since = {one: self._absent_since.get(one, now) for one in self._listed_at if one not in live}
+
+    def states(self, members: Members) -> Members:
+        """The members, of which those have left whose machine was removed, or whose address another node has now."""
+        taken = {member.gossip_addr for member, state in members if state is MemberState.ALIVE}
+
+        def is_gone(member: Member) -> bool:
+            return member.gossip_addr in taken or _host(member) in self._removed
+
+        return [
+            (member, MemberState.LEFT if state is MemberState.FAILED and is_gone(member) else state)
+            for member, state in members
+        ]
+
+    def absent(self) -> dict[Address, Severity]:
+        """The listed machines that have had time to start a node, the longest absent first."""
+        found = {}
+        for address, since in sorted(self._absent_since.items(), key=lambda pair: (pair[1], pair[0].packed)):
+            seconds = self._listed_at[address] - since
+            if seconds >= STARTING_SECONDS:
+                found[address] = Severity.FAILED if seconds >= FAILED_SECONDS else Severity.WARNING
+        return found
+
+    def unexplained(self, members: Members) -> list[str]:
+        """The names of the failed members that `findings` says nothing about."""
+        absent = self.absent()
+        failed = (member for member, state in self.states(members) if state is MemberState.FAILED)
+        return [member.name for member in failed if _host(member) not in absent]
+
+    def findings(self, members: Members) -> list[Finding]:
+        """One for each absent machine. But a node that misses all of several others is the likelier fault."""
+        absent = self.absent()
+        (me, _), *others = members
+        if len(absent) > 1 and all(state is not MemberState.ALIVE for _, state in others):
+            advice = "if peerd runs on them, open the ports between nodes, and check this node's log"
+            seen = "it finds no node on any of the other machines"
+            return [Finding(f"node {me.name}", next(iter(absent.values())), seen, advice)]
+        names = {_host(member): f" ({member.name})" for member, _ in others}
+        seen = "it should run peerd, but has no node in the cluster"
+        advice = "check peerd's pod or process at this address, and its log; if it runs, open the ports between nodes"
+        return [Finding(f"machine {one}{names.get(one, '')}", verdict, seen, advice) for one, verdict in absent.items()]
+
+
+def _hosts(members: Members, wanted: MemberState) -> set[Address | None]:
+    return {_host(member) for member, state in members if state is wanted}
+
+
+def _host(member: Member) -> Address | None:
+    """None if the member advertises a name."""
+    try:
+        return ip_address(split_address(member.gossip_addr)[0])
+    except ValueError:
+        return None
