@@ -102,15 +102,17 @@ lint: $(VENV)/.installed-dev  ## Check style, language, types and the direction 
 	$(BIN)/mypy
 	$(BIN)/lint-imports --no-cache
 
-generate: $(VENV)/.installed-dev  ## Generate the API, the gRPC messages and the pages of options and commands
+generate: $(VENV)/.installed-dev  ## Generate the API, the gRPC messages, the pages of options and commands, and the chart's copies
 	$(BIN)/python scripts/generate_api.py
 	$(BIN)/python scripts/generate_grpc.py
 	$(BIN)/python scripts/write_reference.py
+	$(BIN)/python scripts/copy_into_chart.py
 
 check-generated: $(VENV)/.installed-dev  ## Fail if generated files are out of date
 	$(BIN)/python scripts/generate_api.py --check
 	$(BIN)/python scripts/generate_grpc.py --check
 	$(BIN)/python scripts/write_reference.py --check
+	$(BIN)/python scripts/copy_into_chart.py --check
 
 COMPILE = $(UV) pip compile --quiet --upgrade --generate-hashes --no-emit-index-url --python-version 3.11 \
 	--custom-compile-command "make lock"

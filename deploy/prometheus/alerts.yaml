@@ -60,6 +60,28 @@ groups:
           description: The metrics endpoint has not responded for five minutes. This machine pulls from the registries.
           runbook_url: docs/operations.md#peerdnodedown
 
+      # One alert for each kind, because all nodes report a machine without a node. `mirroring` has PeerdNotAsked.
+      - alert: PeerdFindingFailed
+        expr: count by (job, kind) (peerd_findings{verdict="failed",kind!="mirroring"} > 0)
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "Something in {{ $labels.job }} needs a repair ({{ $labels.kind }})"
+          description: "{{ $value }} of its nodes report it. `peerd status --cluster` says what to do."
+          runbook_url: docs/operations.md#peerdfindingfailed
+
+      # The finding for one passing fault ends after 15 minutes. The threshold leaves room for a small image.
+      - alert: PeerdBypassesLasting
+        expr: |-
+          sum by (job) (increase(peerd_bypassed_bytes_total[6h])) > 100e6
+            and max by (job) (peerd_findings{kind="bypass"}) > 0
+        for: 30m
+        labels: { severity: warning }
+        annotations:
+          summary: "Downloads keep bypassing {{ $labels.job }}"
+          description: "{{ $value | humanize }}B in the last six hours. `peerd status --cluster` names the registry and the cause."
+          runbook_url: docs/operations.md#peerdbypasseslasting
+
       # During an upgrade, a node has two pods with one address. These two alerts count addresses.
       # A node that was removed for good is a failed member for an hour, but no longer a target of Prometheus.
       - alert: PeerdMembersFailed
@@ -263,8 +285,11 @@ groups:
           description: The list is invalid, or they cannot read their labels. `peerd ls` names the fault.
           runbook_url: docs/operations.md#peerdkeeplistunusable
 
+      # A certificate that is renewed daily is never far from its end. Nodes up to 0.5.0 do not report the lifetime.
       - alert: PeerdCertificateExpiring
-        expr: (peerd_certificate_expiry_timestamp_seconds > 0) - time() < 14 * 86400
+        expr: |-
+          (peerd_certificate_expiry_timestamp_seconds > 0) - time() < 14 * 86400
+            unless peerd_certificate_expiry_timestamp_seconds - time() >= peerd_certificate_lifetime_seconds / 5
         for: 10m
         labels: { severity: warning }
         annotations:
@@ -273,7 +298,9 @@ groups:
           runbook_url: docs/operations.md#peerdcertificateexpiring
 
       - alert: PeerdCertificateNearlyExpired
-        expr: (peerd_certificate_expiry_timestamp_seconds > 0) - time() < 3 * 86400
+        expr: |-
+          (peerd_certificate_expiry_timestamp_seconds > 0) - time() < 3 * 86400
+            unless peerd_certificate_expiry_timestamp_seconds - time() >= peerd_certificate_lifetime_seconds / 20
         for: 10m
         labels: { severity: critical }
         annotations:

@@ -23,6 +23,45 @@ tests:
               runbook_url: docs/operations.md#peerdnodedown
       - { eval_time: 20m, alertname: PeerdAbsent, exp_alerts: [] }
 
+  - name: a failed finding that several nodes report
+    interval: 1m
+    input_series:
+      - { series: 'peerd_findings{job="peerd",instance="a",kind="machines",verdict="failed"}', values: 1x30 }
+      - { series: 'peerd_findings{job="peerd",instance="b",kind="machines",verdict="failed"}', values: 1x30 }
+      - { series: 'peerd_findings{job="peerd",instance="a",kind="mirroring",verdict="failed"}', values: 1x30 }
+      - { series: 'peerd_findings{job="peerd-well",instance="a",kind="peers",verdict="failed"}', values: 1x5 0x25 }
+      - { series: 'peerd_findings{job="peerd-well",instance="a",kind="disk",verdict="warning"}', values: 1x30 }
+    alert_rule_test:
+      - { eval_time: 9m, alertname: PeerdFindingFailed, exp_alerts: [] }
+      - eval_time: 10m
+        alertname: PeerdFindingFailed
+        exp_alerts:
+          - exp_labels: { severity: warning, job: peerd, kind: machines }
+            exp_annotations:
+              summary: Something in peerd needs a repair (machines)
+              description: 2 of its nodes report it. `peerd status --cluster` says what to do.
+              runbook_url: docs/operations.md#peerdfindingfailed
+
+  - name: bypasses that last
+    interval: 1m
+    input_series:
+      - { series: 'peerd_findings{job="peerd",kind="bypass",verdict="warning"}', values: 0 1x40 }
+      - { series: 'peerd_bypassed_bytes_total{job="peerd"}', values: 0 0 200000000x40 }
+      - { series: 'peerd_findings{job="peerd-once",kind="bypass",verdict="warning"}', values: 0 1x15 0x40 }
+      - { series: 'peerd_bypassed_bytes_total{job="peerd-once"}', values: 0 0 200000000x40 }
+      - { series: 'peerd_findings{job="peerd-small",kind="bypass",verdict="warning"}', values: 0 1x40 }
+      - { series: 'peerd_bypassed_bytes_total{job="peerd-small"}', values: 0 0 5000000x40 }
+    alert_rule_test:
+      - { eval_time: 31m, alertname: PeerdBypassesLasting, exp_alerts: [] }
+      - eval_time: 32m
+        alertname: PeerdBypassesLasting
+        exp_alerts:
+          - exp_labels: { severity: warning, job: peerd }
+            exp_annotations:
+              summary: Downloads keep bypassing peerd
+              description: 200MB in the last six hours. `peerd status --cluster` names the registry and the cause.
+              runbook_url: docs/operations.md#peerdbypasseslasting
+
   - name: no node at all
     interval: 1m
     input_series:
@@ -437,6 +476,9 @@ tests:
       - { series: 'peerd_certificate_expiry_timestamp_seconds{job="peerd",instance="sooner"}', values: 87600x30 }
       - { series: 'peerd_certificate_expiry_timestamp_seconds{job="peerd",instance="well"}', values: 31536000x30 }
       - { series: 'peerd_certificate_expiry_timestamp_seconds{job="peerd",instance="alone"}', values: 0x30 }
+      - { series: 'peerd_certificate_lifetime_seconds{job="peerd",instance="soon"}', values: 31536000x30 }
+      - { series: 'peerd_certificate_expiry_timestamp_seconds{job="peerd",instance="daily"}', values: 28800x30 }
+      - { series: 'peerd_certificate_lifetime_seconds{job="peerd",instance="daily"}', values: 86400x30 }
     alert_rule_test:
       - { eval_time: 9m, alertname: PeerdCertificateExpiring, exp_alerts: [] }
       - { eval_time: 9m, alertname: PeerdCertificateNearlyExpired, exp_alerts: [] }

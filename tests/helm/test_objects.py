@@ -433,9 +433,7 @@ class TestMonitoring:
         assert pod["metadata"]["annotations"]["prometheus.io/port"] == "15004"
 
     def test_dashboard(self, rendered: Rendered) -> None:
-        """After a change: cp deploy/compose/grafana/dashboards/peerd.json deploy/helm/files/dashboard.json."""
         original = ROOT / "deploy" / "compose" / "grafana" / "dashboards" / "peerd.json"
-        assert (CHART / "files" / "dashboard.json").read_bytes() == original.read_bytes()
         config_map = only(rendered("all monitoring objects"), "ConfigMap", "peerd-dashboard")
         assert config_map["data"]["peerd.json"] == original.read_text()
         assert json.loads(config_map["data"]["peerd.json"])["panels"]
@@ -443,9 +441,7 @@ class TestMonitoring:
         assert config_map["metadata"]["labels"]["grafana_dashboard"] == "1"
 
     def test_alerts(self, rendered: Rendered) -> None:
-        """After a change: cp deploy/prometheus/alerts.yaml deploy/helm/files/alerts.yaml."""
         original = ROOT / "deploy" / "prometheus" / "alerts.yaml"
-        assert (CHART / "files" / "alerts.yaml").read_bytes() == original.read_bytes()
         rule = only(rendered("all monitoring objects"), "PrometheusRule", "peerd")
         assert rule["spec"] == yaml_texts.parse(original.read_text())
         assert rule["metadata"]["labels"]["role"] == "alert-rules"

@@ -8,11 +8,14 @@ import signal
 import threading
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
+from datetime import UTC, datetime, timedelta
+from ipaddress import ip_address
 from pathlib import Path
 
 import pytest
 
 from app.cache.advertised import name
+from app.cli.authority import Credentials, issue
 from app.content.names import Name
 from app.demo.registry import serving
 from tests.containerd.fleet import HostedNode
@@ -24,10 +27,9 @@ from tests.metrics.dashboard import DASHBOARD, queries
 from tests.metrics.liar import running_liar
 from tests.metrics.prometheus import FASTER, HOLDS_WITHIN_SECONDS, LOOK_SECONDS, Prometheus, alerts, running_prometheus
 from tests.operations.images import NAME, GatedRegistry, image, layer
-from tests.support import made
+from tests.support import made, overlaybd
 from tests.support.blob_store import BlobStore
 from tests.support.certificates import certify, tls_options
-from tests.support.commands import output_of
 from tests.support.disks import memory_disk
 from tests.support.forked import forked_peerd
 from tests.support.nodes import (
@@ -71,10 +73,10 @@ SEPARATE_NODES_ALERTS = {
     "PeerdUpstreamShareHigh",
 }
 SMALL_CACHE_ALERTS = {"PeerdCacheThrashing"}
-FULL_DISK_ALERTS = {"PeerdCacheDiskRefuses", "PeerdCacheStarved"}
+FULL_DISK_ALERTS = {"PeerdCacheDiskRefuses", "PeerdCacheStarved", "PeerdFindingFailed"}
 EXPOSED_LISTENER_ALERTS = {"PeerdNodeDoorExposed"}
 UNUSED_MIRROR_ALERTS = {"PeerdNotAsked"}
-UNMIRRORED_ALERTS = {"PeerdRegistryNotMirrored"}
+BYPASS_ALERTS = {"PeerdBypassesLasting", "PeerdRegistryNotMirrored"}
 ABSENT_ALERTS = {"PeerdAbsent", "PeerdNodeDown"}
 LIAR_ALERTS = {"PeerdFalsePositivesHigh"}
 KEEPING_ALERTS = {"PeerdKeepListUnusable", "PeerdKeptOnlyInCluster", "PeerdKeptPressesOnDisk", "PeerdKeptShortfall"}
@@ -158,10 +160,11 @@ def test_alerts_for_certificates_and_a_dead_node(
     """Certificates expire, a node joins with another node's certificate, and a node is killed."""
     with running_nodes(new_folder(), 3, trust=[tls_options(authority, name) for name in ADDRESSES]) as nodes:
         prometheus.scrape("peerd-decaying", nodes)
-        for number, days in ((1, 10), (2, 2)):
-            address = nodes[number - 1].host
-            names = "--name", f"node-{number}", "--ip", address
-            output_of([forked_peerd(), "certs", "issue", *names, "--days", str(days), "--out", authority], timeout=60)
+        ca = Credentials.read(authority / "ca.crt", authority / "ca.key")
+        for node, days_left in ((nodes[0], 10), (nodes[1], 2)):
+            issued_at = datetime.now(UTC) - timedelta(days=365 - days_left)
+            old = issue(ca, node.name, [ip_address(node.host)], days=365, now=issued_at)
+            old.write(authority / f"{node.name}.crt", authority / f"{node.name}.key")
         options = [*tls_options(authority, "node-2"), *joining(nodes[0], "static")]
         impostor = start_node(new_folder(), "node-4", "127.0.0.2", options)
         try:
@@ -235,10 +238,16 @@ def test_alert_for_a_small_cache(prometheus: Prometheus, blob_store: BlobStore, 
 
 @side_by_side
 @pytest.mark.system
-def test_alert_for_an_unmirrored_registry(prometheus: Prometheus, new_folder: Callable[[], Path]) -> None:
+def test_alerts_for_an_unmirrored_registry_and_bypasses(prometheus: Prometheus, new_folder: Callable[[], Path]) -> None:
     with unmirrored_image(new_folder()) as options, running_alone(new_folder(), *options) as node:
         prometheus.scrape("peerd-bypassed", [node])
-        wait_for_alerts(prometheus, "peerd-bypassed", UNMIRRORED_ALERTS)
+        unreachable = f"/blobs/http://127.0.0.1:{free_port()}/v2/app/blobs/sha256:{'0' * 64}"
+
+        def read() -> None:
+            headers = {"User-Agent": overlaybd.USER_AGENT, "Range": f"bytes=0-{200 * MIB}"}
+            assert node.ask(unreachable, headers=headers).status == 307
+
+        wait_for_alerts(prometheus, "peerd-bypassed", BYPASS_ALERTS, read, pause=1.0)
 
 
 @side_by_side

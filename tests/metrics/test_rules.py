@@ -1,11 +1,13 @@
 """The original rules: they are valid, refer to existing metrics, and fire at the right time."""
 
+import json
 import re
+from pathlib import Path
 
 import pytest
 
 from app.observability.metrics import Metrics
-from tests.metrics.dashboard import DASHBOARD, queries
+from tests.metrics.dashboard import DASHBOARD, queries, query_of
 from tests.metrics.prometheus import RULES, accelerated_rules, alerts, promtool, rules
 from tests.support import yaml_texts
 
@@ -26,6 +28,43 @@ def test_rules_are_valid() -> None:
 @pytest.mark.system
 def test_rules_pass_their_unit_tests() -> None:
     assert "SUCCESS" in promtool("test", "rules", TEST)
+
+
+def tile_shows(title: str, value: float, series: dict[str, str]) -> dict[str, object]:
+    """A case for promtool: a tile's value in minute 30, for the last ten minutes. Each series has a sample a minute."""
+    query = query_of(title).replace("$__range", "10m")
+    return {
+        "interval": "1m",
+        "input_series": [{"series": name, "values": values} for name, values in series.items()],
+        "promql_expr_test": [{"expr": query, "eval_time": "30m", "exp_samples": [{"labels": "{}", "value": value}]}],
+    }
+
+
+@pytest.mark.system
+def test_tiles_count_each_byte_and_each_machine_once(tmp_path: Path) -> None:
+    def upstream(value: float, counts: str, started_at: str) -> dict[str, object]:
+        series = {"peerd_upstream_bytes_total": counts, "process_start_time_seconds": started_at}
+        return tile_shows("From upstream", value, series)
+
+    absent = 'peerd_findings{{instance="{}",kind="machines",verdict="failed"}}'
+    cases = {
+        "an old node": upstream(30, "100x24 130x6", "0x31"),
+        "a new node that pulled before its first scrape": upstream(130, "_x25 100 130x5", "_x25 1480x6"),
+        "a new node that is gone again": upstream(100, "_x22 100 stale", "_x22 1300 stale"),
+        "an old node that Prometheus has only just found": upstream(0, "_x25 100x6", "_x25 0x6"),
+        "an old node that has restarted": upstream(30, "100x24 30x6", "0x24 1480x6"),
+        "a machine that two nodes miss": tile_shows("Nodes with failures", 1, {absent.format(n): "1x31" for n in "ab"}),
+    }
+    (tmp_path / "test.yaml").write_text(json.dumps({"tests": [{"name": name, **one} for name, one in cases.items()]}))
+    assert "SUCCESS" in promtool("test", "rules", tmp_path / "test.yaml")
+
+
+def test_all_tiles_count_bytes_in_the_same_way() -> None:
+    upstream = query_of("From upstream")
+    delivered = upstream.replace("upstream", "delivered")
+    assert query_of("Bypassed") == upstream.replace("upstream", "bypassed")
+    assert query_of("Saved upstream bytes") == f"{delivered} - {upstream}"
+    assert query_of("Not from upstream") == f"1 - {upstream} / ({delivered} > 0)"
 
 
 def test_unit_tests_cover_each_alert_with_and_without_fault() -> None:
