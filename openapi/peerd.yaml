@@ -907,7 +907,8 @@ paths:
                   served: { cache: 17301504, containerd: 0, peer: 64000321, upstream: 3145728 }
                   received: { peer: 64000321, upstream: 3145728 }
                   uploaded: 25165824
-                members: { alive: 3, failed: 0, left: 1 }
+                containerd: { blobs: 64, size_bytes: 880803840 }
+                members: { alive: 3, failed: 0, left: 1, absent: 0 }
                 transfers: 1
                 saved_upstream_bytes: 81301825
                 balance: { delivered: 84447553, upstream: 3145728, bypassed: 0 }
@@ -2243,6 +2244,7 @@ components:
       properties:
         node: { $ref: "#/components/schemas/Node" }
         cache: { $ref: "#/components/schemas/Cache" }
+        containerd: { $ref: "#/components/schemas/ContainerdContent" }
         bytes: { $ref: "#/components/schemas/Bytes" }
         members: { $ref: "#/components/schemas/MemberCounts" }
         transfers: { type: integer, minimum: 0, description: Number of running transfers to clients. }
@@ -2259,6 +2261,13 @@ components:
           maxItems: 20
           default: []
           items: { $ref: "#/components/schemas/LoggedError" }
+    ContainerdContent:
+      type: object
+      description: What the node shares from containerd's content store. The cache drops its own copies of these blobs, unless containerd discards layers.
+      required: [blobs, size_bytes]
+      properties:
+        blobs: { type: integer, minimum: 0, description: "Number of layers, configurations and manifests." }
+        size_bytes: { type: integer, minimum: 0, description: Their size. }
     Balance:
       type: object
       description: What a node has saved and missed since its start, in bytes. `peerd selftest` does not count.
@@ -2415,7 +2424,8 @@ components:
       properties:
         alive: { type: integer, minimum: 0, description: Reachable. }
         failed: { type: integer, minimum: 0, description: Unreachable. }
-        left: { type: integer, minimum: 0, description: Shut down properly. }
+        left: { type: integer, minimum: 0, description: "Shut down properly, or ended with a machine that `--join` no longer lists." }
+        absent: { type: integer, minimum: 0, description: "Machines that `--join` lists, and that have had no live node for 45 seconds." }
 
     MemberList:
       type: object

@@ -52,6 +52,14 @@ class HubError(BaseModel):
     error: Annotated[str, Field(description="The error message.")]
 
 
+class ContainerdContent(BaseModel):
+    """What the node shares from containerd's content store. The cache drops its own copies of these blobs, unless containerd discards layers."""
+
+    model_config = ConfigDict(frozen=True)
+    blobs: Annotated[int, Field(description="Number of layers, configurations and manifests.", ge=0)]
+    size_bytes: Annotated[int, Field(description="Their size.", ge=0)]
+
+
 class Balance(BaseModel):
     """What a node has saved and missed since its start, in bytes. `peerd selftest` does not count."""
 
@@ -146,7 +154,13 @@ class MemberCounts(BaseModel):
     model_config = ConfigDict(frozen=True)
     alive: Annotated[int, Field(description="Reachable.", ge=0)]
     failed: Annotated[int, Field(description="Unreachable.", ge=0)]
-    left: Annotated[int, Field(description="Shut down properly.", ge=0)]
+    left: Annotated[
+        int, Field(description="Shut down properly, or ended with a machine that `--join` no longer lists.", ge=0)
+    ]
+    absent: Annotated[
+        int | None,
+        Field(description="Machines that `--join` lists, and that have had no live node for 45 seconds.", ge=0),
+    ] = None
 
 
 class MemberLoad(BaseModel):
@@ -687,6 +701,7 @@ class Status(BaseModel):
     model_config = ConfigDict(frozen=True)
     node: Node
     cache: Cache
+    containerd: ContainerdContent | None = None
     bytes: Bytes
     members: MemberCounts
     transfers: Annotated[int, Field(description="Number of running transfers to clients.", ge=0)]

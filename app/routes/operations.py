@@ -109,6 +109,7 @@ async def get_status(request: Request) -> models.Status:
     own = _own_load(node)
     load = _member_load_of(own)
     asked = node.containerd_asked_at
+    sizes = [blob.size for blob in node.store.blobs()]
     return models.Status(
         node=models.Node(
             name=settings.node_name,
@@ -133,8 +134,9 @@ async def get_status(request: Request) -> models.Status:
             contents=len(node.cache),
             chunks=node.cache.chunks,
         ),
+        containerd=models.ContainerdContent(blobs=len(sizes), size_bytes=sum(sizes)),
         bytes=models.Bytes(served=load.served, received=load.received, uploaded=load.uploaded),
-        members=models.MemberCounts(**_member_counts(node)),
+        members=models.MemberCounts(**_member_counts(node), absent=node.health.absent_count()),
         transfers=len(node.transfers),
         saved_upstream_bytes=own.delivered - own.upstream,
         balance=load.balance,

@@ -51,7 +51,7 @@ class Network:
             live=lambda: {name: "" for name in order[1:] if self.states[name] is MemberState.ALIVE},
             ask_all=partial(self._ask_all, me),
         )
-        settings = load_settings({"node_name": me, "join": "members.test", "insecure_peers": "true"}, {})
+        settings: Any = SimpleNamespace(node_name=me, join_addresses=[SimpleNamespace(host="members.test", port=7946)])
         return ClusterWatch(settings, gossip, others, self._resolve, partial(self._accepts, me))
 
     async def _resolve(self, _host_name: str, _port: int) -> list[Address]:

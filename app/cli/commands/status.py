@@ -14,6 +14,7 @@ from app.cli.options import ExampleCommand
 from app.cli.texts import bytes_text, name_text, new_table, seconds_text, share_text
 from app.client import api
 from app.client.node import Node, recognise
+from app.doctor.finding import counted
 from app.errors import Unobtainable
 
 _FINISHED_ROWS = 5
@@ -80,7 +81,9 @@ def _node_table(status: Status) -> Table:
     listeners = {name: address for name, address in node.doors.model_dump().items() if address}
     table.add_row("listeners", ", ".join(f"{name} {address}" for name, address in listeners.items()))
     counts = status.members
-    table.add_row("members", f"{node.membership}: {counts.alive} alive, {counts.failed} failed, {counts.left} left")
+    members = f"{node.membership}: {counts.alive} alive, {counts.failed} failed, {counts.left} left"
+    absent = f"; {counted(counts.absent, 'machine')} without a node" if counts.absent else ""
+    table.add_row("members", members + absent)
     table.add_row(
         "cache",
         f"{bytes_text(cache.used_bytes)} of {bytes_text(cache.quota_bytes)} "
@@ -93,6 +96,9 @@ def _node_table(status: Status) -> Table:
             f"has room for a cache of {bytes_text(cache.limit_bytes)}; "
             f"--cache-min-free is {bytes_text(cache.min_free_bytes or 0)}",
         )
+    if status.containerd is not None and status.containerd.blobs:
+        held = status.containerd
+        table.add_row("in containerd", f"{bytes_text(held.size_bytes)}, {counted(held.blobs, 'blob')}")
     if "containerd_asked_at" in node.model_fields_set:  # Older nodes do not report this.
         last_request = node.containerd_asked_at
         seconds = max(0.0, (datetime.now(UTC) - last_request).total_seconds()) if last_request else 0.0
