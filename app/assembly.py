@@ -270,6 +270,7 @@ async def _build(
     goals = keeping.start(
         consent, operations.puller, preparing, read_labels=read_labels, tasks=keeping_tasks, rng=_RANDOM
     )
+    health.follow_keeping(goals.faults)
 
     node = Node(
         settings=settings,

@@ -5,7 +5,7 @@ To add a kind of finding, add an entry to `Health.by_kind` and its name to `FIND
 
 import asyncio
 import logging
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable, Iterable
 from contextlib import asynccontextmanager, suppress
 from functools import partial
 
@@ -22,7 +22,7 @@ from app.doctor import causes
 from app.doctor.bypasses import Bypasses, is_host
 from app.doctor.chart import Release, worded
 from app.doctor.cluster import ClusterWatch
-from app.doctor.finding import Finding
+from app.doctor.finding import Finding, failed
 from app.doctor.lookups import WatchedDns
 from app.doctor.machines import Members
 from app.doctor.neighbours import why_unreachable
@@ -72,6 +72,7 @@ class Health:
         self._dns = dns
         self._cluster = ClusterWatch(settings, gossip, others) if gossip else None
         self._surroundings = Surroundings(settings, cache, partial(value_of, metrics.not_kept), disk)
+        self._keep_faults: Callable[[], Iterable[str]] = tuple
         self._asking: SingleFlight[None, models.Report] = SingleFlight()
 
     @asynccontextmanager
@@ -89,6 +90,10 @@ class Health:
             tasks.keep_running(self._watch_dns, name="checking DNS")
             with self._store.following_pulls(self._pulled):
                 yield
+
+    def follow_keeping(self, faults: Callable[[], Iterable[str]]) -> None:
+        """Also list why the list of kept content cannot be applied."""
+        self._keep_faults = faults
 
     def declined(self, registry: str, error: PeerdError) -> None:
         """Take an error that containerd got. If it has no cause, use upstream's own error, or a stalled lookup."""
@@ -109,6 +114,7 @@ class Health:
             "machines": self._cluster.of_machines() if self._cluster else [],
             "peers": self._cluster.of_peers() if self._cluster else [],
             "overlaybd": self._surroundings.overlaybd,
+            "keeping": [failed("kept content", fault, None) for fault in self._keep_faults()],
             "bypass": list(bypasses.values()),
             "unmirrored": [one for one in self._forecast() if one.subject not in bypasses],
             "login": self.mirroring.logins,
@@ -140,8 +146,8 @@ class Health:
         answers, errors = await self._others.ask_all(names, HEALTH, Document(), CLUSTER_SECONDS)
         by_node = {name: [Finding.of_api(one) for one in answer.findings] for name, answer in answers.items()}
         by_node[self._settings.node_name] = self._findings()
-        failed = self._cluster.failed() if self._cluster else []
-        unknown = dict.fromkeys(failed, "it has left the cluster without a shutdown")
+        lost = self._cluster.failed() if self._cluster else []
+        unknown = dict.fromkeys(lost, "it has left the cluster without a shutdown")
         unknown |= dict.fromkeys(names.keys() - answers.keys(), "it did not answer in time")
         for name, error in errors.items():
             is_older = isinstance(error, UnknownToNode)

@@ -23,7 +23,18 @@ _MIB_PER_SECOND = (1, 2.5, 5, 10, 16, 31, 46, 61, 76, 91, 121, 151, 226, 301, 45
 
 # Every reason has a counter from the start, at 0: Prometheus sees no increase in a series that begins at 1.
 FILTER_REFUSALS = ("claims_everything", "impostor", "index_full", "malformed", "member", "oversize", "protocol")
-FINDING_KINDS = ("mirroring", "certificate", "disk", "machines", "peers", "overlaybd", "bypass", "unmirrored", "login")
+FINDING_KINDS = (
+    "mirroring",
+    "certificate",
+    "disk",
+    "machines",
+    "peers",
+    "overlaybd",
+    "keeping",
+    "bypass",
+    "unmirrored",
+    "login",
+)
 FINDING_VERDICTS = ("warning", "failed")
 GOAL_REASONS = ("kept", "prepared")
 GOAL_STATES = ("waiting", "fetching", "unpacking", "ready", "failed", "skipped")

@@ -79,6 +79,11 @@ def test_metric_has_all_kinds(node: Health) -> None:
     assert tuple(node.by_kind()) == FINDING_KINDS
 
 
+def test_unusable_list_of_kept_content_is_a_finding(node: Health) -> None:
+    node.follow_keeping(lambda: ["the list cannot be used"])
+    assert [(one.verdict, one.seen) for one in node.of_node().findings] == [("failed", "the list cannot be used")]
+
+
 async def test_nodes_without_a_report_are_unknown(node: Health) -> None:
     report = await node.of_cluster()
     assert [(one.subject, one.nodes) for one in report.findings] == [("r.test", ["c"])]

@@ -266,6 +266,7 @@ def test_alerts_for_kept_content(prometheus: Prometheus, new_folder: Callable[[]
             node.wait_for_metric("peerd_kept_only_in_cluster", 1)
             (folder / "peerd.yaml").write_text("keep: app")
             wait_for_alerts(prometheus, "peerd-keeping", KEEPING_ALERTS)
+            assert node.metric("peerd_findings", kind="keeping", verdict="failed") == 1
 
 
 @side_by_side

@@ -60,9 +60,9 @@ groups:
           description: The metrics endpoint has not responded for five minutes. This machine pulls from the registries.
           runbook_url: docs/operations.md#peerdnodedown
 
-      # One alert for each kind, because all nodes report a machine without a node. `mirroring` has PeerdNotAsked.
+      # One alert for each kind, because all nodes report a machine without a node. Two kinds have their own alerts.
       - alert: PeerdFindingFailed
-        expr: count by (job, kind) (peerd_findings{verdict="failed",kind!="mirroring"} > 0)
+        expr: count by (job, kind) (peerd_findings{verdict="failed",kind!~"mirroring|keeping"} > 0)
         for: 10m
         labels: { severity: warning }
         annotations:
