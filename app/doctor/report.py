@@ -1,5 +1,6 @@
 """Merges the findings of nodes into the report that commands and the page show. Pure."""
 
+from collections import Counter
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 
@@ -9,13 +10,16 @@ from app.doctor.chart import Release, remedy, remedy_on_one_line
 from app.doctor.finding import Addition, Finding, Severity, counted, size_text
 from app.settings import Settings
 
+NAMED_MAX = 3
+"""If more nodes say the same about themselves, that is one finding."""
+
 
 def report_of(
     by_node: Mapping[str, Sequence[Finding]], unknown: Mapping[str, str], settings: Settings, release: Release | None
 ) -> models.Report:
     """List equal findings once, failures first. `unknown` says for each other node why its findings are missing."""
     sizes: dict[Finding, dict[str, int]] = {}
-    for node, findings in sorted(by_node.items()):
+    for node, findings in sorted(_generalised(by_node).items()):
         for finding in findings:
             sizes.setdefault(replace(finding, size_bytes=0), {})[node] = finding.size_bytes
     failures_first = sorted(sizes, key=lambda one: one.verdict is not Severity.FAILED)
@@ -28,6 +32,17 @@ def report_of(
         unknown=[models.UnknownNodes(why=why, nodes=nodes) for why, nodes in unknown_nodes.items()],
         remedy=remedy((one.addition for one in sizes if one.addition), settings, release),
     )
+
+
+def _generalised(by_node: Mapping[str, Sequence[Finding]]) -> dict[str, list[Finding]]:
+    def general(node: str, finding: Finding) -> Finding:
+        return replace(finding, subject="each reporting node") if finding.subject == f"node {node}" else finding
+
+    counts = Counter(general(node, one) for node, findings in by_node.items() for one in findings)
+    return {
+        node: [general(node, one) if counts[general(node, one)] > NAMED_MAX else one for one in findings]
+        for node, findings in by_node.items()
+    }
 
 
 def unmirrored_text(found: Sequence[Unmirrored], settings: Settings, release: Release | None) -> str | None:

@@ -92,6 +92,15 @@ async def test_closed_gossip_port() -> None:
 
 
 @in_virtual_time
+async def test_port_that_is_closed_on_many_nodes_is_one_finding() -> None:
+    network = Network("abcd")
+    network.is_gossip_open = lambda *_: False
+    assert await network.findings_after(LASTING) == [
+        "each reporting node: it reaches no peer: connections to their gossip ports fail [abcd]"
+    ]
+
+
+@in_virtual_time
 async def test_missing_filter_is_a_finding_unless_the_peer_port_explains_it() -> None:
     network = Network("abc")
     network.has_filter = lambda _, other: other != "c"
