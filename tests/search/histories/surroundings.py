@@ -313,6 +313,7 @@ def replaced_surroundings() -> Iterator[None]:
         "os.pwrite": _unless_full(os.pwrite),
         # These only take time.
         "app.assembly.History": lambda *_: (),
+        "app.doctor.health.Health.watching": lambda _health: nullcontext(),
         "app.reading.fingerprints.ITERATIONS": 1,
         "app.cache.disk_watch.gc": SimpleNamespace(collect=bool),
     }
