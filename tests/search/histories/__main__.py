@@ -20,6 +20,7 @@ from pathlib import Path
 from tests.search.histories.copies import waiting_for_copies
 from tests.search.histories.faults import FAULTS, put_back
 from tests.search.histories.loop import replace_clocks
+from tests.search.histories.rules.limits import Limit
 
 
 def parsed_arguments() -> argparse.Namespace:
@@ -36,17 +37,17 @@ def parsed_arguments() -> argparse.Namespace:
     return parser.parse_args()
 
 
-def outcome(folder: Path, seed: int | str, *, shrinks: bool, logs: bool) -> tuple[str | None, Counter[str]]:
-    """A report of the violation of a seed or an example, if it has one; and how often it has tried ready content."""
+def outcome(folder: Path, seed: int | str, *, shrinks: bool, logs: bool) -> tuple[str | None, Counter[str | Limit]]:
+    """A report of the violation of a seed or an example, if it has one; and the `counts` of its world."""
     from tests.search.histories.examples import EXAMPLES
     from tests.search.histories.steps import generated, shrunk
     from tests.search.histories.world import played
 
     history = generated(int(seed)) if str(seed).isdigit() else EXAMPLES[seed]
-    tried = Counter[str]()
-    play = partial(played, folder=folder / str(os.getpid()), tried=Counter())
-    if (found := play(history, tried=tried)) is None:
-        return None, tried
+    counts = Counter[str | Limit]()
+    play = partial(played, folder=folder / str(os.getpid()), counts=Counter())
+    if (found := play(history, counts=counts)) is None:
+        return None, counts
     short = (
         shrunk(history, lambda one: (again := play(one)) is not None and again.rule == found.rule)
         if shrinks
@@ -54,7 +55,7 @@ def outcome(folder: Path, seed: int | str, *, shrinks: bool, logs: bool) -> tupl
     )
     with printed_logs() if logs else nullcontext():
         again = play(short) if shrinks or logs else None
-    return f"{again or found}\n  {short}", tried
+    return f"{again or found}\n  {short}", counts
 
 
 @contextmanager
@@ -93,6 +94,15 @@ def are_all_faults_found() -> bool:
     return bool(examples) and subprocess.run([*command, *examples], check=False).returncode == 0 and not missed
 
 
+def print_counts(histories: Counter[str | Limit], times: Counter[str | Limit]) -> None:
+    print(f"  {'times':>6} {'histories':>9}  ready content was tried without upstream:")
+    for kind in sorted(one for one in times if isinstance(one, str)):
+        print(f"  {times[kind]:6} {histories[kind]:9}  {kind}")
+    print(f"  {'times':>6} {'histories':>9}  a sentence of the manual has excused a broken rule:")
+    for limit in sorted(Limit, key=lambda one: -times[one]):
+        print(f"  {times[limit]:6} {histories[limit]:9}  {limit.page}: {limit.words}")
+
+
 def main() -> int:
     arguments = parsed_arguments()
     if arguments.each_fault:
@@ -110,7 +120,7 @@ def main() -> int:
     gc.freeze()
     gc.set_threshold(50_000)
     began, count, violations = time.monotonic(), 0, 0
-    reached, tries = Counter[str](), Counter[str]()
+    histories, times = Counter[str | Limit](), Counter[str | Limit]()
     with (
         replaced_surroundings(),
         tempfile.TemporaryDirectory(dir="/dev/shm" if os.access("/dev/shm", os.W_OK) else None) as folder,
@@ -120,17 +130,16 @@ def main() -> int:
         needs = FAULTS[arguments.fault].needs if arguments.fault else set()
         seeds = arguments.example or seeds_with(needs, range(arguments.seed, arguments.seed + arguments.count))
         play = partial(outcome, Path(folder), shrinks=not arguments.no_shrinking, logs=arguments.log)
-        for report, tried in pool.imap(play, seeds):
+        for report, counts in pool.imap(play, seeds):
             count += 1
-            reached.update(tried.keys())
-            tries.update(tried)
+            histories.update(counts.keys())
+            times.update(counts)
             if report is not None:
                 print(report, flush=True)
                 if (violations := violations + 1) == arguments.violations:
                     break
     print(f"{count} histories from seed {arguments.seed} in {time.monotonic() - began:.0f} s: {violations} violations")
-    for kind in sorted(reached):
-        print(f"  {kind}: ready in {reached[kind]} histories, and tried {tries[kind]} times without upstream")
+    print_counts(histories, times)
     return int(violations > 0)
 
 

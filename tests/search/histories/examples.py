@@ -14,7 +14,9 @@ def _step(kind: str, *arguments: object, then: float = 0.0) -> Step:
 
 
 def _history(*steps: Step, pools: str = "xxy", with_credential: str = "abc", seed: int = 1, **more: bool) -> History:
-    return History(seed, 401, dict(zip("abcd", pools, strict=False)), with_credential, steps, **more)
+    """It is shrunk, so only its last step needs a try, unless it has a TRY."""
+    labels = dict(zip("abcd", pools, strict=False))
+    return History(seed, 401, labels, with_credential, steps, tries_each_step=False, **more)
 
 
 def _listed(tag: str, pool: str | None = None, copies: int | None = 1) -> Step:
@@ -32,6 +34,9 @@ def _moves_and_fails(tag: str) -> History:
 
 
 EXAMPLES = {
+    "edit-beside-an-empty-pool": _history(
+        _listed(CLOSED, None, None), _listed(CLOSED_INDEX, "z", None), _step("edit", CLOSED, OTHER, then=6), pools="xy"
+    ),
     "only-holder-lacks-a-chunk": _history(
         _listed(CLOSED, "x", None),
         _step("delete", CLOSED, then=2),

@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import math
 import shutil
 import time
 from collections.abc import AsyncIterator, Coroutine
@@ -37,9 +38,15 @@ from tests.search.histories.versions import (
 )
 
 TTL_SECONDS, INTERVAL_SECONDS = 1, 3
+LIST_SECONDS = 3.5
+"""Until a node has read its list twice, and has acted on it."""
+
 CAPACITY = 100 << 30
 FREE = {"roomy": 0.5, "below the reserve": 0.155, "full": 0.0}
 """The share of a disk that other programs leave."""
+
+CACHE_KIB = 1024
+"""Enough for all content of a history."""
 
 EACH_POOL = "each"
 """In place of a pool: the entry is split into one for each."""
@@ -144,7 +151,9 @@ class Process:
 class Machine:
     """`pool` is its label, and `listed` its file's entries by tag: a pool or None, and a number of copies or None.
 
-    `pinned` has the digests that some entries name next to their tags.
+    Attributes:
+        pinned: the digests that some entries name next to their tags.
+        answers_before: how many answers upstream had given when this machine took its name.
     """
 
     def __init__(
@@ -162,8 +171,15 @@ class Machine:
         self.list_changed_at: dict[str, float] = {}
         self.pinned: dict[str, str] = {}
         self.has_typo = False
+        self.has_removed_entries = False
         self.is_list_empty = False
         self.disk = "roomy"
+        self.answers_before = 0
+        self.has_lost_records = False
+        self._records_since = 0
+        self._written: list[object] = []
+        self._freed_at = -math.inf
+        self._cache_kib = self._largest_cache_kib = 0
         self.is_cut_off = False
         self.process: Process | None = None
         self._run: asyncio.Task[None]
@@ -178,6 +194,8 @@ class Machine:
         self.is_list_empty = False
         self.list_written_at = time.monotonic()
         entries: list[object] = [entry for tag in self.listed for entry in self._entries(tag)]
+        self.has_removed_entries |= any(one not in entries for one in self._written)
+        self._written = entries
         (self.folder / "keep.yaml").write_text(json.dumps({"keep": entries + ["other::1"] * self.has_typo}))
 
     def _entries(self, tag: str) -> list[dict[str, object]]:
@@ -191,11 +209,12 @@ class Machine:
         used = self.process.node.cache.used_bytes if self.process and self.process.node else 0
         return Disk(CAPACITY, max(0, int(CAPACITY * FREE[self.disk]) - used))
 
-    async def start(self, cache_size: str = "1MiB") -> None:
+    async def start(self, cache_kib: int) -> None:
         if self.process is not None:
             return
+        self._cache_kib, self._largest_cache_kib = cache_kib, max(cache_kib, self._largest_cache_kib)
         process, is_ready = Process(self), asyncio.Event()
-        settings = _settings(self.name, self.folder, self.pool, cache_size, has_credential=self.has_credential)
+        settings = _settings(self.name, self.folder, self.pool, cache_kib, has_credential=self.has_credential)
 
         async def run() -> None:
             async with running(settings, {}, self._application, inherited=None, handover=_NO_HANDOVER) as process.node:
@@ -220,12 +239,57 @@ class Machine:
         shutil.rmtree(self.layout.root, ignore_errors=True)
         self.containerd.remove_images()
         self.disk = "roomy"
+        self.answers_before = self._records_since = len(self.world.upstream.answers)
+        self.has_lost_records = False
+
+    def lose_records(self) -> None:
+        self._records_since = len(self.world.upstream.answers)
+        self.has_lost_records = True
+
+    def free(self) -> None:
+        if self.disk == "full":
+            self.lose_records()
+        if self.disk != "roomy":
+            self.disk, self._freed_at = "roomy", time.monotonic()
 
     def _application(self, node: Any) -> Any:
         """FastAPI needs longer to build its routes than a whole history takes."""
         app = _APPLICATIONS[self.name] = _APPLICATIONS.get(self.name) or application(node)
         app.state.node = node
         return app
+
+    # What the steps have done to it
+
+    @property
+    def is_cramped(self) -> bool:
+        return self._cache_kib < CACHE_KIB
+
+    @property
+    def is_short_of_room(self) -> bool:
+        """Whether it may keep more than fits now, or has not measured its disk since it did."""
+        has_shrunk = self._cache_kib < self._largest_cache_kib
+        return has_shrunk or self.disk != "roomy" or time.monotonic() < self._freed_at + INTERVAL_SECONDS
+
+    def has_recorded(self, answer: int) -> bool:
+        """Whether it could store an answer of upstream with this number, and has not lost it."""
+        return self.disk != "full" and self._records_since <= answer
+
+    def has_had_access(self, version: Version) -> bool:
+        """Whether upstream has let the node itself read a repository at all times."""
+        upstream = self.world.upstream
+        is_accepted = self.has_credential and ROBOT not in upstream.revoked_at
+        return is_accepted or version.repository not in upstream.once_private
+
+    # What the node reports
+
+    def reports(self) -> list[Any]:
+        """Of its own goals, as it sends them to other nodes."""
+        return self.process.node.goals.own().goals if self.process and self.process.node else []
+
+    def ready(self) -> list[Version]:
+        if not (ready := {report.version for report in self.reports() if report.state == "ready"}):
+            return []
+        return [one for some in self.world.upstream.pushed.values() for one in some if one.id in ready]
 
     # What is on the disk
 
@@ -272,7 +336,7 @@ def _data_files(root: Path, key: str) -> tuple[Path, Path | None]:
 
 
 @cache
-def _settings(name: str, folder: Path, pool: str, cache_size: str, *, has_credential: bool) -> Settings:
+def _settings(name: str, folder: Path, pool: str, cache_kib: int, *, has_credential: bool) -> Settings:
     given = {
         "node_name": name,
         "node_label": [f"pool={pool}"],
@@ -282,7 +346,7 @@ def _settings(name: str, folder: Path, pool: str, cache_size: str, *, has_creden
         "peer_addr": "127.0.0.1:5001",
         "gossip_addr": "127.0.0.1:5002",
         "cache_dir": str(folder / "cache"),
-        "cache_size": cache_size,
+        "cache_size": f"{cache_kib}KiB",
         "chunk_size": f"{CHUNK_BYTES}B",
         "hub": [f"hf={HUB_URL}"],
         "upstream_allow": [FILES_URL.removeprefix("https://")],

@@ -5,12 +5,14 @@ from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, replace
 from itertools import accumulate
 
-from tests.search.histories.machine import EACH_POOL
+from tests.search.histories.machine import CACHE_KIB, EACH_POOL
 from tests.search.histories.upstream import LOGINS_FAIL, ROBOT, TOKEN
 from tests.search.histories.versions import FILE, IMAGES, INDEXES, MODEL, PRIVATE, PUBLIC, TAGS, repository_of
 
 ALL, HOLDER = "all", "holder"
 """In place of a node: the step is taken at all nodes, or at the first one that keeps something then."""
+
+PRIVATE_TAGS = tuple(tag for tag in TAGS if repository_of(tag) == PRIVATE)
 
 FORMER = "former "
 """In front of a person's name: a client that still has the secret from before the last change."""
@@ -33,6 +35,7 @@ class History:
     """`pools` has the label of each node, and `with_credential` the nodes that have one.
 
     With two platforms, the pool y has arm64. Small caches, with which nodes first start, can keep one version.
+    Without `tries_each_step`, ready content is tried only after the last step, and in the end.
     """
 
     seed: int
@@ -44,6 +47,7 @@ class History:
     has_small_tables: bool = False
     has_tokens: bool = False
     has_small_caches: bool = False
+    tries_each_step: bool = True
 
     def architecture(self, node: str) -> str:
         return "arm64" if self.has_two_platforms and self.pools[node] == "y" else "amd64"
@@ -105,7 +109,7 @@ class _Choices:
     def kinds(self) -> list[tuple[int, int, list[Step]]]:
         """A step, or a few that are not far apart, with their weights in histories about consent and about keeping."""
         one, node, tag, user = self.rng.choice, self.node(), self.tag(), self.user()
-        away, back = Step(one(("stop", "kill")), (node,)), Step("start", (ALL, one(("1MiB",) * 5 + ("4KiB", "20KiB"))))
+        away, back = Step(one(("stop", "kill")), (node,)), Step("start", (ALL, one((CACHE_KIB,) * 5 + (4, 20))))
         outage = Step("outage", (one(("refuses connections", "drops packets", "502", "429")),), 2)
         fill = Step("fill", (self.some(), one(("below the reserve", "full"))), 3)
         wait = Step("wait", (one(self.nodes), tag))
@@ -155,6 +159,8 @@ class _Choices:
             (0, 1, self._closing_before_an_outage()),
             (0, 1, self._move_to_another_pool()),
             (0, 2, self._edit_after_deletion()),
+            (0, 2, self._releases()),
+            (1, 1, self._rescue()),
             (2, 0, self._refusal_of_a_token()),
             (2, 0, self._closing_of_the_file()),
         ]
@@ -170,6 +176,20 @@ class _Choices:
         edit = self.rng.choice((Step("pin", (tag,), 8), Step("list", (ALL, tag, "y", 1), 9)))
         pressure = Step("fill", (ALL, "below the reserve"), 3)
         return [Step("list", (ALL, tag, "x", 1), 9), Step("delete", (tag,), 5), edit, pressure, Step("free", (ALL,))]
+
+    def _releases(self) -> list[Step]:
+        """An entry gets other tags. Another one of its repository may be for a pool without nodes."""
+        first, second, third = self.rng.sample(PRIVATE_TAGS, 3)
+        entry, edit = Step("list", (ALL, first, None, self.rng.choice((None, 1))), 6), Step("edit", (first, second), 6)
+        if self.rng.random() < 0.5:
+            return [entry, Step("list", (ALL, third, "z", None)), edit]
+        return [entry, Step("delete", (first,)), Step("delete", (second,), 2), edit, Step("edit", (second, third), 6)]
+
+    def _rescue(self) -> list[Step]:
+        """An image is listed after its deletion. Only a pod's secret has opened it."""
+        tag = self.rng.choice(PRIVATE_TAGS)
+        pull = Step("pull", (self.nodes[-1], self.user(), tag), 2)
+        return [pull, Step("delete", (tag,), 2), Step("list", (ALL, tag, None, 1), 9)]
 
     def _move_to_another_pool(self) -> list[Step]:
         tag = self.rng.choice(INDEXES)

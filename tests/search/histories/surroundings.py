@@ -7,13 +7,14 @@ import asyncio
 import errno
 import os
 import pkgutil
+import sys
 import time
 from collections import Counter
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping
 from contextlib import ExitStack, asynccontextmanager, contextmanager, nullcontext
-from functools import lru_cache, partial
+from functools import cache, lru_cache, partial
 from pathlib import Path
-from types import SimpleNamespace
+from types import ModuleType, SimpleNamespace
 from typing import Any
 from unittest.mock import patch
 from urllib.parse import unquote
@@ -274,10 +275,26 @@ def small_tables() -> Iterator[None]:
         patch.dict(NameTable.__init__.__kwdefaults__, limit=6),  # One model has five.
         patch.dict(Records.__init__.__kwdefaults__, limit=3),
         patch.object(Refusals.__init__, "__defaults__", (SMALL_REFUSALS_MAX,)),
-        patch("app.consent.formats.GRANTS_MAX", SMALL_GRANTS_MAX),
-        patch("app.consent.ledger.GRANTS_MAX", SMALL_GRANTS_MAX),
+        _constants_set("GRANTS_MAX", SMALL_GRANTS_MAX),
     ):
         yield
+
+
+@contextmanager
+def _constants_set(ending: str, value: int) -> Iterator[None]:
+    with ExitStack() as stack:
+        for module, name in _constants(ending):
+            stack.enter_context(patch.object(module, name, value))
+        yield
+
+
+@cache
+def _constants(ending: str) -> list[tuple[ModuleType, str]]:
+    """Those of the product whose names have this ending, in all modules that define or import them."""
+    modules = [module for name, module in sys.modules.items() if name.startswith("app.")]
+    found = [(module, name) for module in modules for name in vars(module) if name.endswith(ending)]
+    assert found, f"the product has no {ending}"
+    return found
 
 
 _PURE_FUNCTIONS = (

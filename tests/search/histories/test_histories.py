@@ -1,5 +1,6 @@
 """Histories that once failed, and generated ones. They run in another process, because they replace its clocks."""
 
+import re
 import subprocess
 import sys
 from pathlib import Path
@@ -8,6 +9,7 @@ import pytest
 
 from tests.search.histories.examples import EXAMPLES
 from tests.search.histories.faults import FAULTS
+from tests.search.histories.rules.limits import Limit
 from tests.search.histories.steps import generated, shrunk
 from tests.support.seeds import SEED, sized
 
@@ -42,7 +44,7 @@ def play(*options: str) -> subprocess.CompletedProcess[str]:
 @pytest.mark.timeout(900)
 def test_rules_hold_after_each_step() -> None:
     histories = [*EXAMPLES, *SEEDS]
-    ran = play(*(f"--example={one}" for one in histories), "--jobs", "4")
+    ran = play(*(f"--example={one}" for one in histories), "--jobs", "2")
     assert ran.returncode == 0, ran.stdout + ran.stderr
     assert ran.stdout.startswith(f"{len(histories)} histories")
 
@@ -59,6 +61,14 @@ def test_old_fault_is_found(fault: str) -> None:
 def test_old_fault_still_fits_the_code(name: str) -> None:
     for path, text, _ in FAULTS[name].changes:
         assert (ROOT / "app" / path).read_text().count(text) == 1
+
+
+@pytest.mark.parametrize("limit", Limit, ids=lambda limit: limit.name)
+def test_exception_is_in_the_manual(limit: Limit) -> None:
+    """If the manual no longer states a limit, remove it from the rules."""
+    page = (ROOT / "docs" / limit.page).read_text()
+    plain = re.sub(r"\[([^]]*)\]\([^)]*\)", r"\1", page).replace("**", "")
+    assert limit.words in " ".join(plain.split())
 
 
 def test_history_shrinks_to_the_steps_that_matter() -> None:

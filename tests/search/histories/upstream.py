@@ -3,7 +3,9 @@
 import base64
 import hashlib
 import json
+import math
 import time
+from collections.abc import Collection
 from dataclasses import dataclass, field
 from urllib.parse import parse_qs, urlsplit
 
@@ -36,9 +38,14 @@ def basic(user: str, password: int = 0) -> str:
     return "Basic " + base64.b64encode(f"{user}:{user}-{password}".encode()).decode()
 
 
+def is_lasting(user: str) -> bool:
+    """Each secret of a person is a user. Some are passwords, and some are tokens."""
+    return not user.endswith(TOKEN)
+
+
 def login(user: str) -> str:
-    """A client's `Authorization` for the registry. Each secret of a person is a user, and some are tokens."""
-    return bearer(user) if user.endswith(TOKEN) else basic(user)
+    """A client's `Authorization` for the registry."""
+    return basic(user) if is_lasting(user) else bearer(user)
 
 
 def bearer(user: str) -> str:
@@ -57,6 +64,7 @@ class Reply:
 class Answered:
     """A response to a node. `is_allowed` tells a refusal from a 404 for something that is not there."""
 
+    number: int
     node: str
     user: str | None
     repository: str
@@ -74,6 +82,8 @@ class Upstream:
     Attributes:
         has_tokens: whether nodes must exchange a password for a token of the registry.
         expired: the users whose password or token is no longer valid.
+        closed_at: when each repository that is or was private has become so.
+        outage_at: when an outage has last begun or ended.
         lost: the parts that a cleanup has deleted.
         password: the number of the robot's newest one. The one before is valid too.
         fails_in_download: whether an outage begins with the next download of a blob or file.
@@ -87,12 +97,27 @@ class Upstream:
         self.versions: list[Version] = []
         self.lost: set[str] = set()
         self.private = {PRIVATE}
+        self.closed_at = {PRIVATE: -math.inf}
         self.users = {"alice", "bob", ROBOT}
         self.expired: set[str] = set()
+        self.revoked_at: dict[str, float] = {}
         self.password = 0
         self.outage: str | None = None
+        self.outage_at = -math.inf
         self.fails_in_download = False
         self.answers: list[Answered] = []
+        self._answers_to: dict[tuple[str | None, str], list[Answered]] = {}
+
+    @property
+    def once_private(self) -> Collection[str]:
+        return self.closed_at.keys()
+
+    @property
+    def is_down(self) -> bool:
+        return self.outage not in (None, LOGINS_FAIL)
+
+    def answers_to(self, user: str | None, repository: str, *, since: int = 0) -> list[Answered]:
+        return [one for one in self._answers_to.get((user, repository), ()) if one.number >= since]
 
     def push(self, tag: str) -> None:
         """A new version. The one before remains under its digest or commit."""
@@ -121,7 +146,7 @@ class Upstream:
         path = urlsplit(url).path
         if is_download and self.fails_in_download and not ("/manifests/" in path or path.startswith("/api/")):
             self.fails_in_download, self.outage = False, "502"
-        if self.outage not in (None, LOGINS_FAIL):
+        if self.is_down:
             return Reply(429 if self.outage == "429" else 502)
         needs_token = self.has_tokens and node is not None and path.startswith("/v2/")
         challenge = {"WWW-Authenticate": f'Bearer realm="https://{HOST}/token"' if needs_token else 'Basic realm="it"'}
@@ -144,8 +169,11 @@ class Upstream:
             reply = Reply(self.refusal if is_hidden else 401, challenge)
         if node is not None:
             about = is_allowed, is_download, "/sha256:" in path
-            said = Answered(node, user, repository, reference, reply.status, *about, time.monotonic())
+            said = Answered(
+                len(self.answers), node, user, repository, reference, reply.status, *about, time.monotonic()
+            )
             self.answers.append(said)
+            self._answers_to.setdefault((user, repository), []).append(said)
         return reply
 
     def _login(self, authorization: str | None) -> tuple[str | None, bool]:

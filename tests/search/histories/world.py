@@ -15,8 +15,14 @@ from typing import Any
 from app import assembly
 from tests.search.histories.copies import in_copy
 from tests.search.histories.loop import Loop
-from tests.search.histories.machine import TTL_SECONDS, Machine
-from tests.search.histories.rules import Consent, Downloads, Keeping, Violation, Visit
+from tests.search.histories.machine import CACHE_KIB, TTL_SECONDS, Machine
+from tests.search.histories.rules.downloads import Downloads
+from tests.search.histories.rules.images import Images
+from tests.search.histories.rules.kept import Kept
+from tests.search.histories.rules.limits import Limit
+from tests.search.histories.rules.progress import Progress
+from tests.search.histories.rules.ready import Promise, Ready
+from tests.search.histories.rules.violations import Violation, Visit
 from tests.search.histories.steps import ALL, FORMER, HOLDER, History, Step
 from tests.search.histories.surroundings import (
     SMALL_GRANTS_MAX,
@@ -26,7 +32,7 @@ from tests.search.histories.surroundings import (
     small_tables,
     spread,
 )
-from tests.search.histories.upstream import TOKEN, Reply, Upstream, bearer, login
+from tests.search.histories.upstream import ROBOT, TOKEN, Reply, Upstream, basic, bearer, login
 from tests.search.histories.versions import (
     FILE,
     FILES_URL,
@@ -48,18 +54,19 @@ FAILING_SECONDS = 12.0
 SUSPENDED_SECONDS = 86_400.0
 
 Statuses = list[int]
+Counts = Counter[str | Limit]
 
 
 class World:
-    """`tried` counts the clients that have tried ready content without upstream, by its kind.
+    """`counts` has how often each kind of ready content was tried without upstream, and each limit was an excuse.
 
     `defects` gets the exceptions that nodes log.
     """
 
-    def __init__(self, history: History, folder: Path, tried: Counter[str], defects: list[str]) -> None:
+    def __init__(self, history: History, folder: Path, counts: Counts, defects: list[str]) -> None:
         self.upstream = Upstream(history.refusal, has_tokens=history.has_tokens)
         self._folder = folder
-        self._tried = tried
+        self._counts = counts
         self._defects = defects
         self.gossips: list[Gossip] = []
         self.machines = {
@@ -75,8 +82,10 @@ class World:
         }
         self.steps_begun = 0
         self.unsettled_at = time.monotonic()
-        self.consent, self.keeping = Consent(self), Keeping(self)
+        self.images = Images(self)
         self.downloads = Downloads(self)
+        self.kept = Kept(self)
+        self.ready = Ready(self)
         self._history = history
         self._users: dict[str | None, str | None] = {}
         """The users that stand for the newest secrets of persons, and for their former ones."""
@@ -89,16 +98,17 @@ class World:
             for tag in TAGS:
                 self.upstream.push(tag)
             for name in self.machines:
-                await self.start(name, "20KiB" if self._history.has_small_caches else "1MiB")
+                await self.start(name, 20 if self._history.has_small_caches else CACHE_KIB)
             await asyncio.sleep(START_SECONDS)
-            for step in self._history.steps:
+            for number, step in enumerate(self._history.steps, 1):
                 self.steps_begun += 1
                 await self._take(step)
                 self._check()
                 await asyncio.sleep(step.seconds)
                 self._check()
-                if step.kind != "try_ready" and self.keeping.may_promise():
-                    self._tried.update(await in_copy(self._folder, self._count_tries))
+                is_tried = self._history.tries_each_step or number == len(self._history.steps)
+                if is_tried and step.kind != "try_ready" and self.ready.is_any():
+                    self._counts.update(await in_copy(self._folder, self._count_tries))
             await self._end()
         finally:
             for task in (gossip, *self._clients):
@@ -123,13 +133,20 @@ class World:
                 client.result()
         if self._defects:
             raise Violation(0, f"a node has logged {self._defects[0]}")
-        self.keeping.check()
+        self.kept.check()
+        self.ready.check()
 
-    async def _count_tries(self) -> Counter[str]:
-        before = self._tried.copy()
+    def excuse(self, violation: Violation, limit: Limit | None) -> None:
+        """Raise a violation, unless the manual states a limit for it."""
+        if limit is None:
+            raise violation
+        self._counts[limit] += 1
+
+    async def _count_tries(self) -> Counts:
+        before = self._counts.copy()
         await self.try_ready()
         self._check()
-        return self._tried - before
+        return self._counts - before
 
     async def _end(self) -> None:
         """Mend all but the lists, and let the cluster settle. Then let the registry fail."""
@@ -141,54 +158,72 @@ class World:
             await self.free(name)
             await self.restore_list(name)
             await self.reconnect(name)
-            is_cramped = machine.process is not None and machine.process.node.cache.quota < 1 << 20
-            if is_cramped or self.keeping.has_unnoticed_rot(machine):
+            if machine.is_cramped or self.kept.has_unnoticed_rot(machine):
                 await self.stop(name)
             await self.start(name)
         for _ in range(SETTLE_SECONDS_MAX):
             await asyncio.sleep(1)
             self._check()
-            if self.is_settled and (missing := await self.keeping.missing()) is None:
-                break
-        else:
-            raise missing
+            if self.is_settled:
+                shortfalls = await Progress(self).shortfalls()
+                if all(limit for _, limit in shortfalls):
+                    break
+        for shortfall in shortfalls:
+            self.excuse(*shortfall)
         await self.try_ready()
         await self.outage("refuses connections")
         await asyncio.sleep(TTL_SECONDS + 0.5)
         await asyncio.gather(
-            *(self._read(*one) for one in dict.fromkeys(self.consent.worth_repeating())),
+            *(self._read(*one) for one in dict.fromkeys(self.images.worth_repeating())),
             *(self._download(*one) for one in self.downloads.worth_repeating()),
         )
 
     async def try_ready(self) -> None:
         """Cut upstream off, and get all that is ready as a pod would: by the name in the list, with every part."""
         await asyncio.gather(*self._clients)
-        if not (promised := await self.keeping.promises()):
+        places = await self.ready.places()
+        promises = [promise for place in places for promise in self.ready.promises(*place)]
+        if not promises:
             return
         before = self.upstream.outage
         await self.outage("refuses connections")
         await asyncio.sleep(TTL_SECONDS + 0.5)  # Until nodes have forgotten upstream's last answers.
-        await asyncio.gather(*(self._try(*one) for one in promised))
+        await asyncio.gather(*map(self._try, promises))
         await self.outage(before)
 
-    async def _try(self, machine: Machine, tag: str) -> None:
-        if is_image(tag):
-            got = await self._pull_without_upstream(Visit(self, machine, None), tag)
-        else:
-            got = await self._download(machine, None, tag)
-        self._tried[kind_of(tag)] += 1
-        if set(got) != {200}:
-            raise Violation(4, f"{tag} is ready, but a pod at {machine.name} has got {got} in an outage")
+    async def _try(self, promise: Promise) -> None:
+        machine, tag, got = promise.machine, promise.tag, {}
+        self._counts[kind_of(tag)] += 1
+        for user in promise.users:
+            for password in range(self.upstream.password + 1 if user == ROBOT else 1):
+                if is_image(tag):
+                    got[user] = await self._pull_without_upstream(Visit(self, machine, user), tag, password)
+                else:
+                    got[user] = await self._download(machine, user, tag)
+                if set(got[user]) == {200}:
+                    return
+        message = f"{tag} is ready, but in an outage, pods at {machine.name} have got {got}"
+        self.excuse(Violation(4, message), promise.limit)
 
-    async def _pull_without_upstream(self, visit: Visit, tag: str) -> Statuses:
+    async def _pull_without_upstream(self, visit: Visit, tag: str, password: int) -> Statuses:
         headers, digest = {"User-Agent": "containerd/2", "Cache-Control": "max-stale"}, visit.machine.pinned.get(tag)
         path = f"/v2/{repository_of(tag)}/manifests/{digest}" if digest else _path(tag)
-        if (reply := await self._get(visit, path, None, headers)).status != 200:
+        sends = None
+
+        async def get(path: str) -> Reply:
+            nonlocal sends
+            reply = await self._get(visit, path, sends, headers)
+            # containerd waits for a challenge. Only other clients show a node their password for a token server.
+            if visit.user and not sends and reply.status != 200 and (reply.status == 401 or self.upstream.has_tokens):
+                sends = visit.user
+                headers["Authorization"] = basic(ROBOT, password) if sends == ROBOT else login(sends)
+                reply = await self._get(visit, path, sends, headers)
+            return reply
+
+        if (reply := await get(path)).status != 200:
             return [reply.status]
         image = self._image_in(reply, tag)
-        return [
-            (await self._get(visit, image.path(one), None, headers)).status for one in visit.machine.parts_of(image)
-        ]
+        return [(await get(image.path(one))).status for one in visit.machine.parts_of(image)]
 
     def _image_in(self, reply: Reply, tag: str) -> Version:
         return next(one for one in self.upstream.pushed[tag] if one.parts[one.id] == reply.body)
@@ -208,12 +243,12 @@ class World:
 
     async def push_and_fail(self, tag: str) -> None:
         """An outage begins when a node has read the name of the new version, and downloads its first bytes."""
-        ready = self.keeping.safely_ready(tag)
+        ready = self.kept.safely_ready(tag)
         self.upstream.push(tag)
         self._check()
         self.upstream.fails_in_download = True
         await asyncio.sleep(FAILING_SECONDS)
-        self.keeping.check_still_kept(ready)
+        self.kept.check_still_kept(ready)
 
     async def lose(self, tag: str, what: str) -> None:
         """A cleanup deletes the untagged "manifests" of an image, or its "blobs", and leaves the tag."""
@@ -228,7 +263,7 @@ class World:
 
     async def make_private(self, repository: str) -> None:
         self.upstream.private.add(repository)
-        self.consent.once_private.add(repository)
+        self.upstream.closed_at[repository] = time.monotonic()
 
     async def make_public(self, repository: str) -> None:
         self.upstream.private.discard(repository)
@@ -238,7 +273,7 @@ class World:
 
     async def revoke(self, person: str) -> None:
         self.upstream.users.discard(self._user(person))
-        self.consent.revoked_at[self._user(person)] = time.monotonic()
+        self.upstream.revoked_at[self._user(person)] = time.monotonic()
 
     async def renew_secret(self, person: str, kind: str) -> None:
         """A person gets a new "password" or "token", and the former secret expires."""
@@ -254,7 +289,7 @@ class World:
 
     async def outage(self, kind: str | None) -> None:
         if kind is not None or self.upstream.outage is not None:
-            self.consent.outage_at = time.monotonic()
+            self.upstream.outage_at = time.monotonic()
         self.upstream.outage = kind
         self.upstream.fails_in_download = False
 
@@ -272,9 +307,18 @@ class World:
         self.machines[name].list_changed_at.pop(tag, None)
         self._write_list(name)
 
+    async def edit(self, old: str, new: str) -> None:
+        """In all lists, an entry gets another tag of its repository."""
+        entry = self.kept.agreed(old)
+        if entry is not None and not any(new in one.listed for one in self.machines.values()):
+            self.kept.edit(old, new)
+            for name in self.machines:
+                await self.unlist(name, old)
+                await self.list(name, new, *entry)
+
     async def pin(self, tag: str) -> None:
         """All entries of an image get the digest of the version that is kept, or lose it again."""
-        version = self.keeping.newest(tag)
+        version = self.kept.newest(tag)
         for name, machine in self.machines.items():
             if machine.pinned.pop(tag, None) is None and version and is_image(tag) and tag in machine.listed:
                 machine.pinned[tag] = version.id
@@ -301,10 +345,10 @@ class World:
 
     # Nodes
 
-    async def start(self, name: str, cache_size: str = "1MiB") -> None:
+    async def start(self, name: str, cache_kib: int = CACHE_KIB) -> None:
         if self.machines[name].process is None:
             self.unsettled_at = time.monotonic()
-            await self.machines[name].start(cache_size)
+            await self.machines[name].start(cache_kib)
 
     async def stop(self, name: str, *, is_killed: bool = False) -> None:
         self.unsettled_at = time.monotonic()
@@ -320,10 +364,14 @@ class World:
 
     async def replace(self, name: str) -> None:
         await self.kill(name)
-        self.machines[name].wipe()
-        self.consent.lose_records(name, with_refusals=True)
-        self.downloads.lose_refusals(name)
-        self.keeping.destroyed(name)
+        machine = self.machines[name]
+        for tag in self.upstream.pushed:
+            if machine in self.kept.copies(tag):
+                self.kept.destroy(machine, Limit.REPLACED, tag)
+        machine.wipe()
+        self.images.forget(name)
+        self.downloads.forget(name)
+        self.ready.forget(machine)
         await self.start(name)
 
     async def cut_off(self, name: str) -> None:
@@ -343,12 +391,16 @@ class World:
     # Disks
 
     async def fill(self, name: str, state: str) -> None:
+        if "full" in (state, self.machines[name].disk):
+            self._lose_records(self.machines[name])
         self.machines[name].disk = state
-        if state == "full":
-            self.consent.lose_records(name, with_refusals=False)
 
     async def free(self, name: str) -> None:
-        self.machines[name].disk = "roomy"
+        self.machines[name].free()
+
+    def _lose_records(self, machine: Machine) -> None:
+        machine.lose_records()
+        self.images.lose_grants(machine.name)
 
     async def damage(self, name: str, what: str, tag: str) -> None:
         """As a power loss does. Only the bytes of content also rot while the node runs."""
@@ -367,16 +419,16 @@ class World:
         if what == "consent":
             for file in list(machine.layout.consents()):
                 file.unlink()
-            self.consent.lose_records(name, with_refusals=False)
+            self._lose_records(machine)
         else:
-            self.keeping.destroyed(name, None if what == "kept" else tag, is_rot=what == "bytes")
+            self.kept.destroy(machine, Limit.DAMAGED, None if what == "kept" else tag, is_rot=what == "bytes")
         if was_running:
             await self.start(name)
 
     async def purge(self, name: str, tag: str) -> None:
         if (process := self.machines[name].process) is not None and kind_of(tag) != "model":
             await process.start(process.node.operations.purge(reference_of(tag), all_nodes=False))
-            self.keeping.destroyed(name)
+            self.kept.destroy(self.machines[name], Limit.REMOVED)
 
     async def remove_images(self, name: str) -> None:
         self.machines[name].containerd.remove_images()
@@ -416,7 +468,7 @@ class World:
             return
         machine, user = self.machines[name], self._user(person)
         image = self.upstream.pushed[tag][-1]
-        self.consent.lose_grants(name, except_for=user)
+        self.images.lose_grants(name, except_for=user)
 
         async def use_own_secret(pod: str) -> None:
             # A node repeats a response to the same client for a second, without noting the use.
@@ -434,16 +486,16 @@ class World:
         """More than a small table of refusals takes."""
         if not is_image(tag):
             return
-        self.consent.lose_refusals_of_strangers(name)
+        self.images.lose_refusals_of_strangers(name)
         for number in range(SMALL_REFUSALS_MAX + 1):
             token = f"guess{self.steps_begun}{number}{TOKEN}"
             self.upstream.expired.add(token)
             await self._ask(self.machines[name], "HEAD", f"{_path(tag)}?ns={HOST}", {"Authorization": login(token)})
-        self.consent.lose_refusals_of_strangers(name)
+        self.images.lose_refusals_of_strangers(name)
 
     async def wait(self, name: str, tag: str) -> None:
         """As `peerd wait` with no time to wait."""
-        self._begin(self.keeping.check_wait(self.machines[name], tag))
+        self._begin(self.ready.check_wait(self.machines[name], tag))
 
     def _begin(self, client: Coroutine[Any, Any, None]) -> None:
         self._clients.append(asyncio.create_task(client))
@@ -472,11 +524,12 @@ class World:
 
     async def _read(self, machine: Machine, user: str | None, image: Version) -> None:
         visit = Visit(self, machine, user)
-        is_owed = self.consent.is_owed(visit, image)
+        is_owed = self.images.is_owed(visit, image)
+        limit = self.images.limit_of_debt(visit, image) if is_owed else None
         await self._get(visit, _path(image.tag), user, {})
         statuses = [(await self._get(visit, image.path(one), user, {})).status for one in machine.parts_of(image)]
         if is_owed and visit.is_undisturbed and set(statuses) != {200}:
-            raise Violation(2, f"{visit} was accepted for {image}, and has got {statuses}")
+            self.excuse(Violation(2, f"{visit} was accepted for {image}, and has got {statuses}"), limit)
 
     async def _download(self, machine: Machine, user: str | None, tag: str, hub: str = "/hf") -> Statuses:
         """Get the file, or all files of the model at the commit that the first response names."""
@@ -491,10 +544,10 @@ class World:
         return statuses
 
     async def _get(self, visit: Visit, path: str, user: str | None, headers: dict[str, str]) -> Reply:
-        request = self.consent.begin(visit, user, path)
-        headers = headers | ({"Authorization": login(user)} if user else {})
+        request = self.images.begin(visit, user, path)
+        headers = ({"Authorization": login(user)} if user else {}) | headers
         reply = await self._ask(visit.machine, "GET", f"{path}?ns={HOST}", headers)
-        self.consent.check(request, reply)
+        self.images.check(request, reply)
         return reply
 
     async def _ask(self, machine: Machine, method: str, target: str, headers: dict[str, str]) -> Reply:
@@ -505,14 +558,14 @@ class World:
     async def goal(self, machine: Machine, tag: str) -> dict[str, Any] | None:
         """What a node says about a tag, if `peerd wait` would succeed there."""
         with suppress(ConnectionError):
-            reply = await serve(
-                machine.process, "--http-addr", "GET", f"/api/v1/goals?reference={reference_of(tag)}", {}
-            )
-            found = json.loads(reply.body)
+            found = await self.goals(machine, f"?reference={reference_of(tag)}")
             for goal in () if found["unanswered"] else found["goals"]:
                 if 0 < goal["ready_nodes"] == goal["wanted_nodes"]:
                     return goal
         return None
+
+    async def goals(self, machine: Machine, query: str = "") -> dict[str, Any]:
+        return json.loads((await serve(machine.process, "--http-addr", "GET", f"/api/v1/goals{query}", {})).body)
 
 
 def _path(tag: str) -> str:
@@ -531,18 +584,21 @@ class _Defects(logging.Handler):
             self.found.append(self.format(record))
 
 
-def played(history: History, folder: Path, tried: Counter[str]) -> Violation | None:
-    """The first violation in a history, if any. `folder` is for the machines; `tried` as in `World`."""
+def played(history: History, folder: Path, counts: Counts) -> Violation | None:
+    """The first violation in a history, if any. `folder` is for the machines; `counts` as in `World`."""
     defects = _Defects()
     logging.root.addHandler(defects)
     random.seed(history.seed)
     assembly._RANDOM.seed(history.seed)
 
     async def play() -> None:
-        await World(history, folder, tried, defects.found).play()
+        await World(history, folder, counts, defects.found).play()
 
     try:
-        with small_tables() if history.has_small_tables else nullcontext(), asyncio.Runner(loop_factory=Loop) as runner:
+        with (
+            small_tables() if history.has_small_tables else nullcontext(),
+            asyncio.Runner(loop_factory=Loop) as runner,
+        ):
             runner.run(play())
     except Violation as violation:
         return violation

@@ -1,0 +1,260 @@
+"""Rules 0 to 2 for images."""
+
+import math
+import time
+from collections.abc import Iterator
+from dataclasses import dataclass
+from typing import Any
+
+from tests.search.histories.machine import TTL_SECONDS, Machine
+from tests.search.histories.rules.limits import Limit, first_of
+from tests.search.histories.rules.violations import Violation, Visit
+from tests.search.histories.upstream import ROBOT, Answered, Reply
+from tests.search.histories.versions import Version
+
+Read = tuple[Machine, str | None, Version]
+
+
+@dataclass
+class Request:
+    """What was known when a request began.
+
+    Attributes:
+        answers: how many upstream had given.
+        refused: the users that the node had seen refused.
+        has_holder: whether a holder could tell a 404 from a deletion.
+    """
+
+    visit: Visit
+    user: str | None
+    repository: str
+    reference: str
+    answers: int
+    refused: set[str]
+    has_holder: bool
+
+
+@dataclass
+class _Refusal:
+    """Since which answer a node refuses a user; and for which digest, unless for the whole repository."""
+
+    since: int
+    only: str | None = None
+    may_be_forgotten: bool = False
+
+
+class Images:
+    def __init__(self, world: Any) -> None:
+        self._world, self._upstream = world, world.upstream
+        self._refusals: dict[tuple[str, str, str], _Refusal] = {}
+        """By node, user and repository."""
+        self._served: dict[tuple[str, str], set[str]] = {}
+        """By node and user: the digests that the registry has given to both."""
+        self._recorded: dict[tuple[str, str], set[str]] = {}
+        """Those of them whose records the node must still have."""
+        self._served_at: dict[tuple[str, str | None, str], float] = {}
+        self._visits: dict[Read, None] = {}
+
+    # What steps take from a node
+
+    def lose_grants(self, node: str, *, except_for: str | None = None) -> None:
+        self._recorded = {key: one for key, one in self._recorded.items() if key[0] != node or key[1] == except_for}
+
+    def lose_refusals_of_strangers(self, node: str) -> None:
+        """Many newer refusals have pushed out those of users that a node has no record of having accepted."""
+        for key, refusal in self._refusals.items():
+            if key[0] == node and not self._is_known(*key):
+                refusal.may_be_forgotten = True
+
+    def forget(self, node: str) -> None:
+        """A new machine has taken its name."""
+        self.lose_grants(node)
+        self._served = {key: one for key, one in self._served.items() if key[0] != node}
+        self._refusals = {key: one for key, one in self._refusals.items() if key[0] != node}
+
+    def _is_known(self, node: str, user: str, repository: str) -> bool:
+        recorded = self._recorded.get((node, user), set())
+        return any(recorded & image.parts.keys() for image in self._images(repository))
+
+    # Single responses
+
+    def begin(self, visit: Visit, user: str | None, path: str) -> Request:
+        _, _, team, name, _, reference = path.split("/")
+        repository, node = f"{team}/{name}", visit.machine.name
+        refused = {one for one in (user, ROBOT) if self._is_refused(node, one, repository, reference)}
+        has_holder = bool(user) and self._can_tell_deletion(f"{repository}:{reference}")
+        return Request(visit, user, repository, reference, len(self._upstream.answers), refused, has_holder)
+
+    def check(self, request: Request, reply: Reply) -> None:
+        """Judge a node's response, and learn from it."""
+        image, digest = self._requested(request, reply)
+        machine, user, repository = request.visit.machine, request.user, request.repository
+        node = machine.name
+        answers = [one for one in self._upstream.answers[request.answers :] if (one.node, one.user) == (node, user)]
+        if repository in self._upstream.once_private:
+            self._visits[machine, request.visit.user, image] = None
+        if reply.status == 200:
+            if reply.body != image.parts[digest]:
+                raise Violation(0, f"{request.visit} has got wrong bytes for {request.reference} of {image}")
+            self._check_right(request, image, digest)
+            if not request.refused:  # A node repeats a response within a second without asking the gate.
+                self._served_at[node, user, digest] = time.monotonic()
+            if user and any(one.status == 200 and one.reference == digest for one in answers):
+                self._note_grant(request, digest)
+        elif user and reply.status:
+            names = [one.id for one in self._upstream.pushed.get(f"{repository}:{request.reference}", ())]
+            for one in answers:
+                is_about_it = one.repository == repository and one.reference in (request.reference, digest, *names)
+                if is_about_it and not (one.is_allowed or one.is_download):
+                    self._note_refusal(request, one, image, digest)
+
+    def _requested(self, request: Request, reply: Reply) -> tuple[Version, str]:
+        pushed = self._upstream.pushed
+        if (versions := pushed.get(f"{request.repository}:{request.reference}")) is not None:
+            image = next((one for one in versions if one.parts[one.id] == reply.body), versions[-1])
+            return image, image.id
+        image = next(one for some in pushed.values() for one in some if request.reference in one.parts)
+        return image, request.reference
+
+    def _check_right(self, request: Request, image: Version, digest: str) -> None:
+        visit, upstream, excuse = request.visit, self._upstream, self._world.excuse
+        got = f"{visit} has got {request.reference} of {image}"
+        parts = {part for one in self._images(request.repository) if digest in one.parts for part in one.parts}
+        given = [one for one in upstream.answers if one.status == 200 and one.repository == request.repository]
+        users = {request.user, ROBOT if visit.machine.has_credential else None} & {one.user for one in given} - {None}
+        is_refused_now = request.repository in upstream.private and not users & upstream.users
+        if any(one.user is None and one.reference in parts for one in given):
+            if is_refused_now:
+                excuse(Violation(1, f"{got}, which is private now"), Limit.STAYS_PUBLIC)
+        elif not users:
+            raise Violation(1, f"{got} without ever being accepted")
+        elif all(self._is_still_refused(request, one, digest) for one in users):
+            excuse(Violation(2, f"{got} after that node's refusal"), self._limit_of_refusal(request, users, digest))
+        elif is_refused_now and visit.is_undisturbed:
+            excuse(Violation(2, f"{got}, which the registry refuses"), self._limit_of_revocation(request, users))
+
+    def _is_still_refused(self, request: Request, user: str, digest: str) -> bool:
+        node = request.visit.machine.name
+        return user in request.refused and self._is_refused(node, user, request.repository, digest)
+
+    def _limit_of_refusal(self, request: Request, users: set[str], digest: str) -> Limit | None:
+        node, repository = request.visit.machine.name, request.repository
+        refusals = [self._refusals[node, one, repository] for one in users]
+        return first_of(
+            {
+                Limit.CONSENT_TTL: time.monotonic() <= self._served_at.get((node, request.user, digest), 0) + 1,
+                Limit.FORGOTTEN_REFUSAL: any(one.may_be_forgotten for one in refusals),
+                Limit.REFUSAL_BY_404: any(one.only for one in refusals) and self._world.kept.was_listed(repository),
+            }
+        )
+
+    def _limit_of_revocation(self, request: Request, users: set[str]) -> Limit | None:
+        upstream, before = self._upstream, time.monotonic() - TTL_SECONDS - 2
+        closed_at = upstream.closed_at.get(request.repository, -math.inf)
+        return first_of(
+            {
+                Limit.UNSEEN_REFUSAL: upstream.outage is not None or before <= upstream.outage_at + 5,
+                Limit.CONSENT_TTL: before <= max(closed_at, *(upstream.revoked_at.get(one, 0) for one in users)),
+                Limit.REFUSAL_BY_404: upstream.refusal == 404,
+            }
+        )
+
+    def _images(self, repository: str) -> Iterator[Version]:
+        return (one for versions in self._upstream.pushed.values() for one in versions if one.repository == repository)
+
+    def _note_grant(self, request: Request, digest: str) -> None:
+        machine = request.visit.machine
+        if request.visit.process is machine.process:
+            self._served.setdefault((machine.name, request.user), set()).add(digest)
+            if machine.has_recorded(request.answers):
+                self._recorded.setdefault((machine.name, request.user), set()).add(digest)
+
+    def _note_refusal(self, request: Request, answer: Answered, image: Version, digest: str) -> None:
+        """A 404 counts for all only if a holder can tell it from a deletion, and else for what was granted before."""
+        key = answer.node, answer.user, request.repository
+        was_granted = digest in self._recorded.get((answer.node, answer.user), set())
+        is_known = len(self._upstream.pushed[image.tag]) == 1 or request.reference == digest
+        if answer.status == 401 or (request.has_holder and request.visit.is_undisturbed and is_known and was_granted):
+            self._refusals[key] = _Refusal(request.answers)
+        elif was_granted and request.reference == digest and not self._is_refused(*key, None):
+            self._refusals[key] = _Refusal(request.answers, only=digest)
+
+    def _is_refused(self, node: str, user: str | None, repository: str, reference: str | None) -> bool:
+        refusal = self._refusals.get((node, user, repository))
+        if refusal is None or refusal.only not in (None, reference):
+            return False
+        later = self._upstream.answers_to(user, repository, since=refusal.since)
+        return not any((one.node, one.status) == (node, 200) for one in later)
+
+    # Whole images
+
+    def has_recorded(self, visit: Visit, image: Version) -> bool:
+        """Whether a node must know that a user may read all that its platform needs of an image."""
+        return visit.machine.parts_of(image).keys() <= self._recorded.get((visit.machine.name, visit.user), set())
+
+    def is_owed(self, visit: Visit, image: Version) -> bool:
+        """Whether a user must get a private image by its digests, although the registry does not give it."""
+        machine = visit.machine
+        was_served = machine.parts_of(image).keys() <= self._served.get((machine.name, visit.user), set())
+        if not (was_served and visit.process and machine.has(image)) or visit.user in self._upstream.revoked_at:
+            return False
+        return self._upstream.is_down or self._is_served_after_deletion(machine, image)
+
+    def limit_of_debt(self, visit: Visit, image: Version) -> Limit | None:
+        """For a user who `is_owed` an image."""
+        machine, user, upstream = visit.machine, visit.user, self._upstream
+        names = {*image.parts, image.tag.partition(":")[2]}
+        answers = upstream.answers_to(user, image.repository, since=machine.answers_before)
+        was_missing = any((one.node, one.status) == (machine.name, 404) and one.reference in names for one in answers)
+        return first_of(
+            {
+                Limit.REFUSED: self.has_failed_login(machine, user, image.repository),
+                Limit.REFUSED_PART: was_missing and upstream.is_down,
+                Limit.LOST_RECORD: not self.has_recorded(visit, image),
+                Limit.EVICTED: machine.disk != "roomy" or machine.is_cramped,
+            }
+        )
+
+    def has_failed_login(
+        self, machine: Machine, user: str | None, repository: str, *, until: tuple[int, ...] = (200,)
+    ) -> bool:
+        """Whether a node has got a 401 for a user, and none of these statuses since."""
+        own = (one for one in self._upstream.answers_to(user, repository) if one.node == machine.name)
+        # Only answers to requests for consent count, which are for a digest.
+        counted = (one for one in own if one.status != 200 or (one.is_by_digest and not one.is_download))
+        return [one.status for one in counted if one.status in (401, *until)][-1:] == [401]
+
+    def is_vouched_for(self, given: Answered) -> bool:
+        """Whether the node that got an answer has not seen its user refused since. Only its own 401 ends with a 404."""
+        ends = (200, 404) if given.user == ROBOT else (200,)
+        machine = self._world.machines[given.node]
+        is_refused = given.user and self.has_failed_login(machine, given.user, given.repository, until=ends)
+        return given.user not in self._upstream.revoked_at and not is_refused
+
+    def worth_repeating(self) -> Iterator[Read]:
+        """The last clients that asked for private images, and a stranger at one of their nodes."""
+        visits = list(self._visits)[-3:]
+        yield from visits
+        yield from ((machine, None, image) for machine, _, image in visits[-1:])
+
+    # Deletions
+
+    def _has_witness(self, image: Version) -> bool:
+        """Whether a holder can tell a node what the registry has."""
+        world, upstream = self._world, self._upstream
+        if not (world.is_settled and world.kept.agreed(image.tag) and time.monotonic() > upstream.outage_at + 30):
+            return False
+        holders = [one for one in world.kept.copies(image.tag) if one.process is not None]
+        return bool(holders) and all(
+            one.has_had_access(image) and not one.has_lost_records and image in one.ready() for one in holders
+        )
+
+    def _can_tell_deletion(self, tag: str) -> bool:
+        versions = self._upstream.pushed.get(tag, ())
+        return len(versions) == 1 and bool(self._upstream.current(tag)) and self._has_witness(versions[0])
+
+    def _is_served_after_deletion(self, machine: Machine, image: Version) -> bool:
+        is_deleted = not self._upstream.has(image) and self._upstream.outage is None
+        holders = self._world.kept.copies(image.tag)
+        is_kept_for_platform = any(one.parts_of(image) == machine.parts_of(image) for one in holders)
+        return is_deleted and is_kept_for_platform and self._has_witness(image)

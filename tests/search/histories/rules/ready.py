@@ -1,0 +1,182 @@
+"""Rule 4: who must get what nodes call ready, and at which nodes."""
+
+import math
+import time
+from dataclasses import dataclass
+from typing import Any
+
+from tests.search.histories.machine import EACH_POOL, INTERVAL_SECONDS, LIST_SECONDS, Machine
+from tests.search.histories.rules.limits import Limit, first_of
+from tests.search.histories.rules.violations import Violation, Visit
+from tests.search.histories.upstream import ROBOT
+from tests.search.histories.versions import MODEL, Version, is_image
+
+
+@dataclass(frozen=True)
+class Promise:
+    """One of the `users` must get a tag at a node in an outage, unless there is a `limit`. None has no secret."""
+
+    machine: Machine
+    users: tuple[str | None, ...]
+    tag: str
+    limit: Limit | None
+
+
+class Ready:
+    def __init__(self, world: Any) -> None:
+        self._world, self._upstream, self._machines = world, world.upstream, world.machines.values()
+        self._kept = world.kept
+        self._has_nodes_grant: dict[tuple[Machine, Version], bool] = {}
+        """Whether a holder was accepted with the credential of the nodes, or could learn from one that was."""
+
+    def forget(self, machine: Machine) -> None:
+        """A new machine has taken its name."""
+        self._has_nodes_grant = {key: has for key, has in self._has_nodes_grant.items() if key[0] is not machine}
+
+    def was_ready(self, machine: Machine, version: Version) -> bool:
+        return (machine, version) in self._has_nodes_grant
+
+    def check(self) -> None:
+        for machine in self._machines:
+            for version in machine.ready():
+                if not machine.has(version):
+                    limit = first_of({Limit.DAMAGED: self._kept.has_unnoticed_rot(machine, version.tag)})
+                    self._world.excuse(
+                        Violation(4, f"{machine.name} calls {version} ready, but lacks its bytes"), limit
+                    )
+                if self._was_given_to_node(version, machine) and self._upstream.has(version):
+                    self._has_nodes_grant[machine, version] = True
+                elif not self.was_ready(machine, version):
+                    self._has_nodes_grant[machine, version] = self._can_inherit(machine, version)
+
+    def _was_given_to_node(self, version: Version, machine: Machine) -> bool:
+        answers = self._upstream.answers_to(ROBOT, version.repository, since=machine.answers_before)
+        given = {one.reference for one in answers if (one.node, one.status) == (machine.name, 200)}
+        return given >= machine.parts_of(version).keys()
+
+    def _with_nodes_grant(self, machine: Machine, image: Version) -> list[Machine]:
+        """The nodes that have it for the parts that a machine needs."""
+        alike = (one for one in self._machines if one.parts_of(image) == machine.parts_of(image))
+        return [one for one in alike if self._has_nodes_grant.get((one, image))]
+
+    def _can_inherit(self, machine: Machine, image: Version) -> bool:
+        reachable = (one for one in self._with_nodes_grant(machine, image) if one.process and not one.is_cut_off)
+        return not machine.is_cut_off and any(one.has(image) for one in reachable)
+
+    # Where
+
+    def is_any(self) -> bool:
+        """False if there are no `places`. Unlike that, it sends no request."""
+        return any(version.tag in one.listed for one in self._machines for version in one.ready())
+
+    async def places(self) -> list[tuple[Machine, Version]]:
+        """The nodes that call a version ready, and for each platform the newest other node."""
+        found = [(one, version) for one in self._machines for version in one.ready() if version.tag in one.listed]
+        running = sorted((one for one in self._machines if one.process), key=lambda one: one.answers_before)
+        for tag in filter(self._kept.agreed, self._upstream.pushed) if self._world.is_settled else ():
+            if (goal := await self._world.goal(next(iter(self._machines)), tag)) is not None:
+                version = next(one for one in self._upstream.pushed[tag] if one.id == goal["version"])
+                others = {one.architecture: one for one in running if (one, version) not in found}
+                found += [(others[one], version) for one in self._platforms(tag, found) if one in others]
+        return found
+
+    def _platforms(self, tag: str, ready: list[tuple[Machine, Version]]) -> list[str]:
+        """Those for which an entry keeps copies. Each holder keeps only its own."""
+        if self._kept.agreed(tag)[0] == EACH_POOL:
+            return sorted({one.architecture for one in self._machines})
+        return sorted({machine.architecture for machine, version in ready if version.tag == tag})
+
+    # For whom
+
+    def promises(self, machine: Machine, version: Version) -> list[Promise]:
+        tag, limit = version.tag, self._limit_of_place(machine, version)
+        if version.repository not in self._upstream.once_private:
+            return [Promise(machine, (None,), tag, limit)]
+        if self._is_for_all_clients(machine, version):
+            return [Promise(machine, (None,), tag, limit or self._limit_of_node(machine, version))]
+        if is_image(tag) and version in machine.ready():
+            users = self._ever_accepted(version)
+            return [Promise(machine, (None, *users), tag, limit or self._limit_of_any(users, version))]
+        return []
+
+    def _ever_accepted(self, image: Version) -> list[str]:
+        given = (one for one in self._upstream.answers if (one.repository, one.status) == (image.repository, 200))
+        return list(dict.fromkeys(one.user for one in given if one.user))
+
+    def _is_for_all_clients(self, machine: Machine, version: Version) -> bool:
+        """Whether a pod without a secret has the right to content of a repository that is or was private."""
+        is_holder = version in machine.ready()
+        if not is_image(version.tag):  # Without a token, a holder can only have the public copy.
+            return is_holder and not (machine.has_credential and version.tag == MODEL)
+        vouching = [one for one in self._with_nodes_grant(machine, version) if version in one.ready()]
+        return machine.has_had_access(version) and bool(machine in vouching if is_holder else vouching)
+
+    # Limits
+
+    def _limit_of_place(self, machine: Machine, version: Version) -> Limit | None:
+        tag = version.tag
+        return first_of(
+            {
+                Limit.LIST_DELAY: time.monotonic() <= machine.list_written_at + LIST_SECONDS,
+                Limit.UNUSABLE_LIST: machine.is_list_empty,
+                Limit.DELETED_FILE: not is_image(tag) and self._is_missing(machine, version),
+                Limit.GIVING_WAY: self._kept.may_be_giving_way(tag),
+                Limit.EVICTED: machine.is_cramped and not machine.has(version),
+                Limit.LOST_RECORD: any(one.has_lost_records for one in self._kept.copies(tag)),
+            }
+        ) or self._kept.damage(tag)
+
+    def _is_missing(self, machine: Machine, version: Version) -> bool:
+        """Whether upstream answers 404 now, or has done so in its last answer to a node."""
+        answers = reversed(self._upstream.answers)
+        last = next((one for one in answers if (one.node, one.repository) == (machine.name, version.repository)), None)
+        return version.tag not in self._upstream.tags or (last is not None and last.status == 404)
+
+    def _limit_of_node(self, machine: Machine, version: Version) -> Limit | None:
+        upstream, images, repository = self._upstream, self._world.images, version.repository
+        if not is_image(version.tag):
+            has_checked = upstream.outage in ("refuses connections", "502") and (
+                time.monotonic() > upstream.outage_at + 2 * INTERVAL_SECONDS
+            )
+            return None if has_checked else Limit.NEXT_CHECK
+        refusals = {(holder.name, ROBOT, 401) for holder in self._kept.copies(version.tag)}
+        is_in_flight = any((one.node, one.user, one.status) in refusals for one in self._kept.in_flight(repository))
+        ends = (200, 404) if version in machine.ready() else (200,)
+        return first_of(
+            {
+                Limit.REFUSED: images.has_failed_login(machine, ROBOT, repository, until=ends),
+                Limit.NEXT_CHECK: is_in_flight,
+            }
+        )
+
+    def _limit_of_any(self, users: list[str], image: Version) -> Limit | None:
+        answers = [one for user in users for one in self._upstream.answers_to(user, image.repository)]
+        return first_of(
+            {
+                Limit.REFUSED: any(not one.is_allowed for one in answers),
+            }
+        )
+
+    # peerd wait
+
+    async def check_wait(self, machine: Machine, tag: str) -> None:
+        """It must not succeed while a node lacks what the newest list asks of it."""
+        visit = Visit(self._world, machine, None)
+        if not self._world.is_settled or await self._world.goal(machine, tag) is None or not visit.is_undisturbed:
+            return
+        newest = max(self._machines, key=lambda one: one.list_changed_at.get(tag, 0))
+        if tag not in newest.listed:
+            return
+        pool, copies = newest.listed[tag]
+        having = [one for one in self._machines if any(version.tag == tag for version in one.ready())]
+        lacking = [one for one in self._kept.matching(pool) if one.process and one not in having]
+        if len(having) < copies if copies else lacking:
+            changed_at = newest.list_changed_at[tag]
+            started_at = max(one.process.started_at if one.process else math.inf for one in (newest, machine))
+            limits = {
+                Limit.LATE_LIST: changed_at <= time.monotonic() - 100,
+                Limit.LISTS_DIFFER: changed_at <= started_at + 1,  # A list is not new to a node that starts with it.
+                Limit.EMPTY_FILE: newest.is_list_empty,
+            }
+            message = f"peerd wait succeeds at {machine.name}, but only {[one.name for one in having]} have {tag}"
+            self._world.excuse(Violation(4, message), first_of(limits))
