@@ -10,7 +10,7 @@ wrong data to which others:
   same digest at another host do not find it.
 - For any other URL, the key is a hash of scheme, host, path and query, without the parameters that only sign the URL or
   limit its validity, and of the upstream's validator. A changed file gets a new key.
-- If its path names a digest and its ETag is a hash, the key has the size instead of any query.
+- If its path names a digest and its ETag is another hash, the key has the size instead of any query.
 - A server may send each of its users other bytes under the same URL and validator. Such a key also names the user.
 - A server that any client may have set up could claim a digest of other clients' content. What it sends is kept apart.
 
@@ -67,10 +67,14 @@ class ContentKey:
     def of_any_query(cls, url: str, validator: Validator, size: int | None, encoding: str | None = None) -> Self | None:
         """The version of a blob in a store that signs its URLs in an unknown way; None if `url` is not like that.
 
-        The path names a digest, so the query should not select the bytes. If it does, they have another ETag.
+        The path names a digest, so the query should not select the bytes. If it does, they have another ETag. An ETag
+        that repeats the digest shows nothing: the server may have taken it from the path.
         """
         place, _, unknown_query = canonical_url(url).partition("?")
-        if not unknown_query or not validator.is_unique or size is None or digest_in_path(url) is None:
+        digest = digest_in_path(url)
+        if not unknown_query or size is None or digest is None:
+            return None
+        if not validator.is_unique or digest.hex in str(validator).lower():
             return None
         return cls("url:" + hashlib.sha256(f"{place}?\n{validator}\n{size}\n{encoding or ''}".encode()).hexdigest())
 

@@ -272,15 +272,17 @@ def test_signed_urls_are_shared(nodes: list[Node], store: Origin, request, schem
     assert layer.copies == 1
 
 
-@pytest.mark.parametrize("etag", ['"1"', None], ids=["an ETag that is no hash", "a hash"])
-def test_query_that_selects_bytes_is_respected(node: Node, store: Origin, request, etag: str | None) -> None:
+@pytest.mark.parametrize("etag", ["1", "{md5}", "{digest}", "{hex}-gzip"])
+def test_query_that_selects_bytes_is_respected(node: Node, store: Origin, request, etag: str) -> None:
     variants = {name: new_layer(request, name) for name in "ab"}
+    digest = variants["a"].digest
 
     async def by_query(asked: Asked, wire: Wire) -> None:
         data = variants[asked.target[-1]].data
-        await file(data, ETag=etag or f'"{hashlib.md5(data).hexdigest()}"')(asked, wire)
+        value = etag.format(md5=hashlib.md5(data).hexdigest(), digest=digest, hex=digest.partition(":")[2].upper())
+        await file(data, ETag=f'"{value}"')(asked, wire)
 
-    url = store.at(f"/variants/{variants['a'].digest}", by_query)
+    url = store.at(f"/variants/{digest}", by_query)
     for name, layer in variants.items():
         assert read(node, f"{url}?variant={name}").body == layer.data
 
