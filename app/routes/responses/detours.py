@@ -4,6 +4,7 @@ Other clients report an error or fall back. overlaybd has no other way than its 
 never start. It does follow a redirect, and asks the node again for its next read.
 """
 
+import asyncio
 import logging
 import time
 from collections.abc import Awaitable, Callable
@@ -21,6 +22,7 @@ from app.errors import (
     DigestMismatch,
     PeerdError,
     RangeNotSatisfiable,
+    UpstreamDown,
     UpstreamRefused,
     UpstreamRejected,
     UpstreamUnavailable,
@@ -31,6 +33,9 @@ from app.errors import (
 log = logging.getLogger(__name__)
 
 T = TypeVar("T")
+
+FIND_SECONDS = 20.0
+"""How long overlaybd waits for its redirect. It gives up opening a layer after 30 s, and needs some of them itself."""
 
 FAILED_SECONDS = 30.0
 """How long a URL for which upstream gave no answer is redirected at once, so that not each read times out."""
@@ -50,6 +55,14 @@ def is_bypass(error: PeerdError) -> bool:
     return not isinstance(error, about_the_request | needs_a_retry | UpstreamRefused | UpstreamRejected)
 
 
+async def _in_time(finding: Awaitable[T]) -> T:
+    try:
+        async with asyncio.timeout(FIND_SECONDS):
+            return await finding
+    except TimeoutError as error:
+        raise UpstreamDown(f"no response within {FIND_SECONDS:g} s") from error
+
+
 class Detours:
     """The redirects of one node. `clock` is in seconds."""
 
@@ -64,7 +77,7 @@ class Detours:
         if (failure := self._failures.get(request)) is not None:
             raise anew(failure)
         try:
-            return await find(location)
+            return await _in_time(find(location))
         except UpstreamUnavailable as error:
             if is_bypass(error):
                 self._failures[request] = without_frames(anew(error))
