@@ -33,6 +33,7 @@ def check_overlaybd(file: Path, listener: Address, own_hosts: Iterable[str]) -> 
     except ValueError as error:
         advice = "save it as plain JSON in UTF-8, without byte-order mark, comments or trailing commas"
         return failed(_SUBJECT, f"overlaybd cannot start with {file}: {error}", advice)
+    is_v2 = config.get("registryFsVersion", "v2") == "v2"
     proxy = config.get("p2pConfig")
     address = proxy.get("address") if isinstance(proxy, dict) else None
     if not isinstance(proxy, dict) or proxy.get("enable") is not True:
@@ -41,10 +42,19 @@ def check_overlaybd(file: Path, listener: Address, own_hosts: Iterable[str]) -> 
     elif not isinstance(address, str) or not _is_this_node(address, listener, own_hosts):
         verdict = Severity.FAILED
         seen = f"the address {json.dumps(address)} is not this node's"
-    elif not address.startswith("http://") and config.get("registryFsVersion", "v2") == "v2":
+    elif not address.startswith("http://") and is_v2:
         # overlaybd appends the blob's URL, and takes the host from behind the first `://`: the registry's.
         verdict = Severity.FAILED
-        seen = f'the address "{address}" lacks http://, so overlaybd uses neither peerd nor its own cache'
+        seen = (
+            f'the address "{address}" lacks http://, so overlaybd reads from port 80 of the registry: no image opens,'
+            " or its passwords travel unencrypted"
+        )
+    elif not is_v2:
+        seen = (
+            f"in {file}, registryFsVersion is not v2, so overlaybd sends no User-Agent: reads that the node cannot"
+            " serve fail instead of bypassing it"
+        )
+        return warning(_SUBJECT, seen, 'set "registryFsVersion": "v2", and restart overlaybd-tcmu')
     else:
         return ok(_SUBJECT, f"{file} has the proxy {address}")
     expected = {"enable": True, "address": f"{node_url(listener.host, listener.port)}/blobs"}

@@ -62,11 +62,18 @@ def test_other_address_fails_with_the_fix(address: object, listener: str) -> Non
     assert finding.seen.endswith("is not this node's")
 
 
-def test_scheme_is_needed_except_with_registry_fs_v1() -> None:
+def test_address_without_scheme_fails() -> None:
     finding = check(with_address("localhost:30000/blobs"))
     assert (finding.verdict, finding.lines) == (Severity.FAILED, (FIX,))
     assert "lacks http://" in finding.seen
-    assert check(with_address("localhost:30000/blobs", registryFsVersion="v1")).verdict is Severity.OK
+    assert "passwords travel unencrypted" in finding.seen
+
+
+@pytest.mark.parametrize("address", ["localhost:30000/blobs", "http://localhost:30000/blobs"])
+def test_client_that_the_node_cannot_recognise_is_a_warning(address: str) -> None:
+    finding = check(with_address(address, registryFsVersion="v1"))
+    assert finding.verdict is Severity.WARNING
+    assert "no User-Agent" in finding.seen
 
 
 @pytest.mark.parametrize(
