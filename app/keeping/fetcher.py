@@ -59,7 +59,7 @@ class Fetcher:
 
         if isinstance(answer, Refused):
             raise answer.error
-        await self._check_usable(content, answer, is_new=via is not None)
+        await self._secure(content, progress, is_new=via is not None)
 
     def _note(self, content: KeptContent, answer: Answer) -> None:
         """Store an answer with the holding that it is about."""
@@ -86,14 +86,15 @@ class Fetcher:
         via = Via.ANY if isinstance(answer, Named) else Via.COPY
         return (held := content.held) is not None and await content.verify(held, via)
 
-    async def _check_usable(self, content: KeptContent, answer: Answer, *, is_new: bool) -> None:
-        """Raise ContentError if a complete copy would be of no use to a pull, now or after a restart."""
+    async def _secure(self, content: KeptContent, progress: Progress, *, is_new: bool) -> None:
+        """Get the access to a copy. Raises ContentError if no pull could use that, now or after a restart."""
         if (held := content.held) is None:
             return  # It was given up meanwhile.
         if not self._holdings.is_saved(content.goal.id):
             raise ContentError("this node cannot save that it keeps this; free space on its disk")
-        if isinstance(secured := await content.secure(held, answer, is_new=is_new), Closed):
-            raise ContentError(f"it is kept, but closed: {secured.reason}")
+        progress.access = await content.secure(held, progress.answer, is_new=is_new)
+        if isinstance(progress.access, Closed):
+            raise ContentError(f"it is kept, but closed: {progress.access.reason}")
 
     # Downloading
 

@@ -4,6 +4,7 @@ from dataclasses import dataclass, field
 from functools import cached_property
 
 from app.calls.documents import GoalState
+from app.consent.copies import Audience, Closed, Open
 from app.content.reference import ALL_FILES, ImageReference, Reference, Selection
 from app.keeping.formats import id_of_goal, subject_of
 from app.keeping.rules import Answer, Named
@@ -42,6 +43,7 @@ class Progress:
     Attributes:
         why: the reason why it is not ready, or a remark.
         answer: what upstream said at the last check.
+        access: who could read the copy without upstream, at the last check. None until this process has secured it.
         job: the download in progress.
         unsuitable: an image that cannot be unpacked here, and why.
         is_hashed: whether this process has hashed the kept content.
@@ -56,6 +58,7 @@ class Progress:
     state: GoalState = "waiting"
     why: str | None = None
     answer: Answer = field(default_factory=Named)
+    access: Open | Closed | None = None
     job: PullJob | None = None
     unsuitable: tuple[ImageReference, str] | None = None
     is_hashed: bool = False
@@ -64,6 +67,11 @@ class Progress:
     checks: int = 0
     failures: int = 0
     due_at: float = 0.0
+
+    @property
+    def ready_for(self) -> Audience | None:
+        """Who gets the content without upstream; None unless it is ready."""
+        return self.access.audience if self.state == "ready" and isinstance(self.access, Open) else None
 
     @property
     def is_steady(self) -> bool:

@@ -176,6 +176,7 @@ class Overview:
         goal = progress.goal
         return (
             progress.is_checked
+            and progress.access is not None  # Or the right to read it would leave with the previous holder.
             and self._holdings.is_saved(goal.id)
             and self._versions.stays(goal)
             and self._holdings.whole(goal.id) is not None
