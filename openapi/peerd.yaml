@@ -1090,6 +1090,7 @@ paths:
                     size_bytes: 67108864
                     wanted_nodes: 2
                     ready_nodes: 1
+                    ready_for: everybody
                     done_bytes: 100663296
                     only_in_cluster: false
                     remarks:
@@ -2526,6 +2527,13 @@ components:
         size_bytes: { type: [integer, "null"], minimum: 0, description: Of one copy; null if it is not known. }
         wanted_nodes: { type: integer, minimum: 0, description: How many nodes should have it. }
         ready_nodes: { type: integer, minimum: 0, description: "How many of them have this version, unpacked if that is wanted." }
+        ready_for:
+          type: [string, "null"]
+          enum: [everybody, nodes, accepted, null]
+          description: >-
+            Who gets a kept entry while upstream does not answer: `everybody`; the clients of `nodes` that have a credential for it; or only
+            clients with a credential that upstream has `accepted` before. Each includes the next. If holders differ, it is the narrowest. It is
+            null if no node is ready, for a prepared image, and if the holders run 0.5.0 or older.
         done_bytes: { type: integer, minimum: 0, description: Progress towards `size_bytes` times `wanted_nodes`. }
         only_in_cluster: { type: boolean, description: Whether upstream has deleted it. }
         remarks:

@@ -518,6 +518,12 @@ class GoalStatus(BaseModel):
     ready_nodes: Annotated[
         int, Field(description="How many of them have this version, unpacked if that is wanted.", ge=0)
     ]
+    ready_for: Annotated[
+        Literal["everybody", "nodes", "accepted"] | None,
+        Field(
+            description="Who gets a kept entry while upstream does not answer: `everybody`; the clients of `nodes` that have a credential for it; or only clients with a credential that upstream has `accepted` before. Each includes the next. If holders differ, it is the narrowest. It is null if no node is ready, for a prepared image, and if the holders run 0.5.0 or older."
+        ),
+    ] = None
     done_bytes: Annotated[int, Field(description="Progress towards `size_bytes` times `wanted_nodes`.", ge=0)]
     only_in_cluster: Annotated[bool, Field(description="Whether upstream has deleted it.")]
     remarks: Annotated[

@@ -11,6 +11,7 @@ from typing import Annotated, Literal, NamedTuple, Self
 from pydantic import AliasChoices, Field, PlainSerializer, PlainValidator, StrictBool
 
 from app.api.models import Finding, Item
+from app.consent.copies import Audience
 from app.content.byte_range import chunk_count
 from app.content.digest import Digest
 from app.content.json_text import Count, DigestText, Printable, json_fields, parsed, validated
@@ -288,6 +289,7 @@ class GoalReport:
         is_required: whether this very node must have it, rather than some number of nodes.
         is_private, version, seen_at, content: as in `Holding`.
         stays: whether the node has checked its copy, and will not give it up without asking first.
+        ready_for: who gets a kept copy that is ready, without upstream. Nodes up to 0.5.0 do not say.
     """
 
     id: str
@@ -305,6 +307,7 @@ class GoalReport:
     done: Count
     stays: bool = False
     content: str | None = None
+    ready_for: Audience | None = None
 
 
 @dataclass(frozen=True, slots=True)

@@ -63,6 +63,16 @@ def names_text(names: list[str], count: int, shown_max: int = 10) -> str:
     return f"{name_text(', '.join(shown))}" + (f" and {count - len(shown)} more" if count > len(shown) else "")
 
 
+def audience_text(goal: GoalStatus) -> str | None:
+    """For whom a kept entry is ready; None if no node says so."""
+    texts = {
+        "everybody": "all clients",
+        "nodes": "nodes with the credential",
+        "accepted": "credentials accepted before",
+    }
+    return texts.get(goal.ready_for or "")
+
+
 def remarks(goal: GoalStatus) -> Iterator[str]:
     """One text for each group of nodes, such as `failed on a, b: no room`."""
     for remark in goal.remarks:

@@ -70,7 +70,7 @@ class Progress:
 
     @property
     def ready_for(self) -> Audience | None:
-        """Who gets the content without upstream; None unless it is ready."""
+        """The clients that get the content without upstream; None unless it is ready."""
         return self.access.audience if self.state == "ready" and isinstance(self.access, Open) else None
 
     @property

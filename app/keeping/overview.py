@@ -3,14 +3,16 @@
 import asyncio
 import math
 from collections import Counter, defaultdict
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import replace
+from typing import Literal
 
 from app.api.models import GoalList, GoalRemark, GoalStatus
 from app.calls.documents import GoalQuestion, GoalReport, GoalReports, GoalState
 from app.calls.nodes import OtherNodes
 from app.calls.table import GOALS
 from app.concurrency.single_flight import SingleFlight
+from app.consent.copies import Audience
 from app.consent.formats import PUBLIC
 from app.consent.records import Records
 from app.content.digest import Digest
@@ -79,6 +81,7 @@ class Overview:
         own = self._keeper.current()
         states = [("kept", one.state) for one in own] + [("prepared", one.state) for one in self._preparer.current()]
         metrics.set_goals(Counter(states))
+        metrics.set_kept_ready(Counter(one.ready_for for one in own if one.ready_for))
         wanted = [entry for entry in self._kept.entries or () if entry.copies]
         missing = sum(max(0, (entry.copies or 0) - len(self._holders(entry))) for entry in wanted)
         lacking = [one for one in own if self._is_lacking(one)]
@@ -149,6 +152,7 @@ class Overview:
             size=size,
             done=job.progress.done if job else size or 0,
             stays=self._stays(progress),
+            ready_for=progress.ready_for,
         )
 
     def _report_prepared(self, prepared: Prepared) -> GoalReport:
@@ -279,10 +283,19 @@ def _row(
         size_bytes=size,
         wanted_nodes=wanted,
         ready_nodes=ready_count,
+        ready_for=_narrowest({by_node[node].ready_for for node in ready}),
         done_bytes=_done_bytes(by_node, size or 0, ready_count, wanted),
         only_in_cluster=any(report.is_deleted for report in by_node.values()),
         remarks=_grouped_remarks(by_node, ready, undecided, wanted),
     )
+
+
+def _narrowest(audiences: Collection[Audience | None]) -> Literal["everybody", "nodes", "accepted"] | None:
+    """Any holder may be the last one, so an entry is ready only for those that all of them serve."""
+    for audience in ("accepted", "nodes", "everybody"):
+        if audience in audiences:
+            return audience
+    return None
 
 
 def _counts(

@@ -38,6 +38,7 @@ FINDING_KINDS = (
 FINDING_VERDICTS = ("warning", "failed")
 GOAL_REASONS = ("kept", "prepared")
 GOAL_STATES = ("waiting", "fetching", "unpacking", "ready", "failed", "skipped")
+AUDIENCES = ("everybody", "nodes", "accepted")
 MIRROR_FAULTS = ("containerd", "config_path", "mirror_file")
 STALE_KINDS = ("file", "model", "tag")
 UPSTREAM_REFUSALS = ("address", "host", "redirect", "scheme", "userinfo")
@@ -211,6 +212,10 @@ class Metrics:
 
         self._goals = gauge("peerd_goals", "Images, files and models that this node should have.", ["reason", "state"])
         self.set_goals({})
+        self._kept_ready = gauge(
+            "peerd_kept_ready", "Entries that are ready on this node, by who gets them without upstream.", ["audience"]
+        )
+        self.set_kept_ready({})
         self.kept_bytes = gauge("peerd_kept_bytes", "Bytes in the chunk cache that are kept for the list.")
         self.missing_copies = gauge(
             "peerd_kept_missing_copies",
@@ -232,6 +237,11 @@ class Metrics:
         """Set the number of goals by reason and state."""
         for labels in product(GOAL_REASONS, GOAL_STATES):
             self._goals.labels(*labels).set(counts.get(labels, 0))
+
+    def set_kept_ready(self, counts: Mapping[str, int]) -> None:
+        """Set the number of ready entries by audience."""
+        for audience in AUDIENCES:
+            self._kept_ready.labels(audience).set(counts.get(audience, 0))
 
     def request_ended(self, handler: Literal["files", "oci"], status: int, seconds: float) -> None:
         """Record a GET request that bypassed FastAPI, which otherwise records the duration (`instrument`)."""

@@ -4,6 +4,11 @@ import { byId, make, renew, setText } from "./dom.js";
 import { bytes, names, shortName } from "./format.js";
 
 const PAUSE_MS = 3000;
+const AUDIENCES = {
+  everybody: "ready for all clients",
+  nodes: "ready for nodes with the credential",
+  accepted: "ready for credentials accepted before",
+};
 
 export async function goals() {
   try {
@@ -41,5 +46,5 @@ function update(element, one) {
   setText(name.firstElementChild, shortName(one.name ?? one.version ?? one.id));
   setText(size, one.size_bytes === null ? "unknown" : bytes(one.size_bytes));
   setText(ready, `${one.ready_nodes} of ${one.wanted_nodes}`);
-  setText(remarks, one.remarks.map(remark).join("; ") || "–");
+  setText(remarks, [AUDIENCES[one.ready_for], ...one.remarks.map(remark)].filter(Boolean).join("; ") || "–");
 }

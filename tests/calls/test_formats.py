@@ -16,6 +16,7 @@ from app.calls import documents, table
 from app.calls.delegate import NameDelegate, NameRoutes
 from app.calls.documents import Document, NameQuestion
 from app.calls.witnesses import NodeWitnesses, consent_route
+from app.consent.copies import Audience
 from app.consent.formats import Report
 from app.content.digest import Digest
 from app.content.key import ContentKey
@@ -65,6 +66,7 @@ GOAL = documents.GoalReport(
     done=1,
     stays=True,
     content="content",
+    ready_for=Audience.NODES,
 )
 
 DOCUMENTS: list[tuple[Document, dict[str, Any]]] = [
@@ -183,6 +185,7 @@ DOCUMENTS: list[tuple[Document, dict[str, Any]]] = [
                     "done": 1,
                     "stays": True,
                     "content": "content",
+                    "ready_for": "nodes",
                 }
             ],
             "faults": ["fault"],
@@ -254,9 +257,12 @@ def test_fields_that_older_nodes_do_not_send() -> None:
     assert documents.Load.from_json(json.dumps(older).encode()) == documents.Load(*range(1, 10))
 
     reports = next(fields for document, fields in DOCUMENTS if isinstance(document, documents.GoalReports))
-    older = {name: value for name, value in reports["goals"][0].items() if name not in ("stays", "content")}
+    older = {
+        name: value for name, value in reports["goals"][0].items() if name not in ("stays", "content", "ready_for")
+    }
     read = documents.GoalReports.from_json(json.dumps({"goals": [older], "faults": []}).encode())
     assert (read.goals[0].stays, read.goals[0].content, read.is_at_upstream, read.deleted) == (False, None, False, ())
+    assert (read.goals[0].ready_for, read.replaced_bytes) == (None, {})
 
 
 # Names, manifests and consent

@@ -137,7 +137,7 @@ def test_gated_model_uses_the_token_of_the_node_only_to_keep_it(node: Node, conf
     weights = content("gated", MIB)
     hub.repository("org/gated", tokens=frozenset({"of-node"})).push({"model.bin": weights})
     write_list(config, ["hf://org/gated"])
-    wait(node, "hf://org/gated")
+    assert "only for credentials accepted before" in wait(node, "hf://org/gated")
     assert list(goals(node)) == ["entry 1 of the list"]
     assert node.ask("/hf/org/gated/resolve/main/model.bin").status in (401, 403)
     assert node.ask("/hf/org/gated/resolve/main/model.bin", headers={"Authorization": "Bearer of-node"}).body == weights

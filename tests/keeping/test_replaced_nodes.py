@@ -147,10 +147,17 @@ def test_model_is_downloaded_without_its_hub(replaced: Cluster) -> None:
 
 def test_ls_and_metrics_say_that_it_exists_only_in_the_cluster(replaced: Cluster) -> None:
     [row] = [line for line in peerd(replaced.nodes[0], "ls").stdout.splitlines() if f"kept  {PUBLIC}" in line]
-    assert "2 of 2" in row
+    assert "2 of 2  all clients" in row
     assert "exists only in the cluster" in row
     wait_until(
         lambda: sum(node.metric("peerd_kept_only_in_cluster") for node in replaced.nodes), holds=lambda n: n >= 4
     )
     for node in replaced.nodes:
         node.wait_for_metric("peerd_kept_missing_copies", 0)
+
+
+def test_ready_says_for_whom(replaced: Cluster) -> None:
+    without, *with_login = replaced.nodes
+    assert [goal["ready_for"] for goal in goals(without).values()] == ["everybody", "nodes", "everybody"]
+    assert "without upstream, only for nodes with the credential" in wait(without, PRIVATE)
+    assert [node.metric("peerd_kept_ready", audience="nodes") for node in (without, *with_login)] == [0, 1, 1]

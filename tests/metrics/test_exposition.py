@@ -10,6 +10,7 @@ from prometheus_client.openmetrics.parser import text_string_to_metric_families 
 from prometheus_client.parser import text_string_to_metric_families as text_format
 
 from app.calls.documents import GoalReason, GoalState
+from app.consent.copies import Audience
 from app.observability.metrics import FILTER_REFUSALS, FINDING_KINDS, MIRROR_FAULTS, UPSTREAM_REFUSALS
 from tests.conftest import Cluster
 from tests.metrics.prometheus import ROOT, promtool
@@ -65,6 +66,7 @@ PROMISED: dict[str, tuple[str, dict[str, set[str] | None]]] = {
     "peerd_certificate_expiry_timestamp_seconds": ("gauge", {}),
     "peerd_certificate_lifetime_seconds": ("gauge", {}),
     "peerd_goals": ("gauge", {"reason": set(get_args(GoalReason)), "state": set(get_args(GoalState))}),
+    "peerd_kept_ready": ("gauge", {"audience": set(Audience)}),
     "peerd_kept_bytes": ("gauge", {}),
     "peerd_kept_missing_copies": ("gauge", {}),
     "peerd_kept_only_in_cluster": ("gauge", {}),

@@ -100,7 +100,7 @@ def test_kept_content(browser: Browser, origin: Origin, tmp_path: Path) -> None:
     with running_alone(tmp_path, *write_list(tmp_path / "peerd.yaml", [url, {"url": url + "2", "copies": 2}])) as node:
         browser.open(f"http://{node.netloc}/")
         browser.wait_for("#goals tr:last-child", "failed on node-1")
-        assert browser.text("#goals tr:first-child").split()[-6:] == ["1.00", "MiB", "1", "of", "1", "–"]
+        assert " ".join(browser.text("#goals tr:first-child").split()).endswith("1.00 MiB 1 of 1 ready for all clients")
         assert browser.text("#goals-count") == "1 of 2 complete"
         browser.open("about:blank")
 

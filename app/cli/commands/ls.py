@@ -11,7 +11,7 @@ from rich.table import Table
 from app.api.models import GoalList, Item, ItemList
 from app.cli.node_option import json_option, node_option
 from app.cli.options import ExampleCommand
-from app.cli.texts import bytes_text, name_text, names_text, new_table, remarks, seconds_text
+from app.cli.texts import audience_text, bytes_text, name_text, names_text, new_table, remarks, seconds_text
 from app.client import api
 from app.client.node import Node, recognise
 from app.errors import Unobtainable
@@ -85,7 +85,7 @@ def _show(listed: ItemList, goals: GoalList, *, is_cluster: bool) -> None:
 
 
 def _goals_table(goals: GoalList) -> Table:
-    table = new_table("", "", "name", "size ", "ready ", "remarks")
+    table = new_table("", "", "name", "size ", "ready ", "for", "remarks")
     table.show_edge = False
     for goal in goals.goals:
         table.add_row(
@@ -93,6 +93,7 @@ def _goals_table(goals: GoalList) -> Table:
             name_text(goal.name or goal.version or goal.id),
             "?" if goal.size_bytes is None else bytes_text(goal.size_bytes),
             f"{goal.ready_nodes} of {goal.wanted_nodes}",
+            audience_text(goal) or "-",
             name_text("; ".join(remarks(goal))),
         )
     return table

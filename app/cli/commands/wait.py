@@ -11,7 +11,7 @@ from rich.markup import escape
 from app.api.models import GoalList
 from app.cli.node_option import node_option
 from app.cli.options import ExampleCommand, parsed_by
-from app.cli.texts import name_text, remarks
+from app.cli.texts import audience_text, name_text, remarks
 from app.client import api
 from app.client.node import Node, NodeUnreachable, recognise
 from app.content.reference import parse_reference
@@ -93,6 +93,9 @@ def _nodes(found: GoalList) -> str:
 
 def _lines(name: str, found: GoalList) -> Iterator[str]:
     yield f"{name}: {_nodes(found) or 'no node keeps or prepares it'}"
+    for goal in found.goals:
+        if goal.ready_for not in (None, "everybody"):
+            yield f"  without upstream, only for {audience_text(goal)}"
     silent = [f"no answer from {', '.join(found.unanswered)}"] if found.unanswered else []
     for text in (*(text for goal in found.goals for text in remarks(goal)), *silent, *found.faults):
         yield f"  {name_text(text)}"
