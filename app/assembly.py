@@ -18,7 +18,6 @@ from app.configured import certificates_of, opened_upstream
 from app.consent.build import Consent
 from app.containerd.mirrors import kept_mirrors
 from app.containerd.store import ContainerdStore, SharedBlobs
-from app.content.manifest_document import BlobDescriptor
 from app.doctor.chart import Release
 from app.doctor.health import Health
 from app.doctor.lookups import WatchedDns
@@ -36,6 +35,7 @@ from app.observability.transfers import Transfers
 from app.operations.build import Operations
 from app.operations.loads import load_of
 from app.preparing.build import Preparing
+from app.pulls.watch import Pulls
 from app.reading.build import Core
 from app.routes.error_responses import answer_error
 from app.routes.node import Node
@@ -103,6 +103,7 @@ async def running(
         # Last, when this node can serve: containerd reads the mirror files at its next pull.
         await stack.enter_async_context(kept_mirrors(settings, base.threads.disk))
         await stack.enter_async_context(node.health.watching())
+        await stack.enter_async_context(node.pulls.watching())
         stack.enter_context(handover.offered(settings.cache_dir))
         node.state = "ready"
         yield node
@@ -127,6 +128,7 @@ class _Base:
     upstream: UpstreamSource
     gossip: Gossip | None
     until_handover: AsyncExitStack
+    is_first_run: bool
 
 
 async def _open(settings: Settings, environ: Mapping[str, str], peer: socket | None, stack: AsyncExitStack) -> _Base:
@@ -137,6 +139,7 @@ async def _open(settings: Settings, environ: Mapping[str, str], peer: socket | N
     _warn(settings, metrics)
     threads = await enter(Threads())
     advertiser = Advertiser()
+    is_first_run = Layout(settings.cache_dir).is_new()
     held = stored_holdings(Layout(settings.cache_dir))
     cache = await enter(
         ChunkCache(
@@ -158,7 +161,9 @@ async def _open(settings: Settings, environ: Mapping[str, str], peer: socket | N
     until_handover = await enter(AsyncExitStack())
     gossip = await until_handover.enter_async_context(joined(settings, peer.getsockname()[1])) if peer else None
     holdings = Holdings(cache, held)
-    return _Base(metrics, certificates, threads, advertiser, cache, holdings, dns, upstream, gossip, until_handover)
+    return _Base(
+        metrics, certificates, threads, advertiser, cache, holdings, dns, upstream, gossip, until_handover, is_first_run
+    )
 
 
 async def _build(
@@ -199,10 +204,8 @@ async def _build(
         metrics=metrics,
         disk=threads.disk,
     )
-
-    def written_to_containerd(layer: BlobDescriptor) -> None:
-        savings.unpacked(layer.size)
-        health.bypasses.supplies.add(layer.digest, layer.size)
+    pulls = Pulls(store, metrics, is_first_run=base.is_first_run)
+    pulls.follow(health.pulled)
 
     # Reading, behind the gate
     core = Core(
@@ -212,6 +215,7 @@ async def _build(
         names=base.advertiser.holder(),
         tally=metrics,
         from_upstream=savings.from_upstream,
+        on_landed=pulls.landed,
         threads=threads,
         tasks=tasks,
     )
@@ -239,7 +243,7 @@ async def _build(
         cluster.others,
         consent.own_access,
         has_clients=lambda: bool(transfers),
-        on_written=written_to_containerd,
+        on_written=pulls.prepared,
         tasks=tasks,
         rng=_RANDOM,
     )
@@ -247,7 +251,7 @@ async def _build(
     # Background work. It ends before what it uses, and keeping also before a handover.
     operation_tasks = Tasks()
     keeping_tasks = Tasks()
-    load = partial(load_of, cache, metrics, savings, copies)
+    load = partial(load_of, cache, metrics, savings, pulls.supplies, copies)
     operations = Operations(
         settings,
         core,
@@ -255,6 +259,7 @@ async def _build(
         hubs,
         store,
         cluster.others,
+        pulls=pulls,
         load=load,
         threads=threads,
         tasks=operation_tasks,
@@ -282,6 +287,7 @@ async def _build(
         operations=operations,
         goals=goals,
         own_pulls=preparing.own_pulls,
+        pulls=pulls,
         health=health,
         savings=savings,
         copies=copies,

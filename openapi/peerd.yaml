@@ -911,7 +911,7 @@ paths:
                 members: { alive: 3, failed: 0, left: 1, absent: 0 }
                 transfers: 1
                 saved_upstream_bytes: 81301825
-                balance: { delivered: 84447553, upstream: 3145728, bypassed: 0 }
+                balance: { delivered: 84447553, repeated: 0, prepared: 0, unused_prepared: 0, upstream: 3145728, bypassed: 0 }
                 report: { nodes: 1, findings: [], unknown: [], remedy: null }
                 recent_errors:
                   - { at: "2025-06-01T09:20:11Z", message: "account.blob.core.windows.net keeps answering 503", count: 3 }
@@ -949,7 +949,7 @@ paths:
                       served: { cache: 17301504, containerd: 0, peer: 64000321, upstream: 3145728 }
                       received: { peer: 64000321, upstream: 3145728 }
                       uploaded: 25165824
-                      balance: { delivered: 84447553, upstream: 3145728, bypassed: 0 }
+                      balance: { delivered: 84447553, repeated: 0, prepared: 0, unused_prepared: 0, upstream: 3145728, bypassed: 0 }
                   - name: node-b
                     zone: westeurope-2
                     state: alive
@@ -978,7 +978,7 @@ paths:
           content:
             application/json:
               schema: { $ref: "#/components/schemas/Savings" }
-              example: { nodes: 4, unanswered: [], served_bytes: 201326592, delivered_bytes: 268435456, upstream_bytes: 67108864, bypassed_bytes: 0, saved_share: 0.75 }
+              example: { nodes: 4, unanswered: [], served_bytes: 201326592, delivered_bytes: 268435456, unused_prepared_bytes: 0, upstream_bytes: 67108864, bypassed_bytes: 0, saved_share: 0.75 }
         "500": { $ref: "#/components/responses/InternalError" }
 
   /api/v1/findings:
@@ -1021,13 +1021,12 @@ paths:
         What this node has in its cache and in containerd's store, as `peerd ls` shows it. An image includes its layers, and a model its files.
 
         Names depend on `--consent`. With `cluster` all known names are shown, with `upstream` none, and with `auto` those under which a client
-        got the content without a credential or a query. Other content is listed without a name.
+        got the content without a credential or a query. Other content is listed without a name. With `X-Peerd-Key-Proof`, the images in
+        containerd also have their names.
       parameters:
-        - name: all_nodes
-          in: query
-          description: Ask all members, not only this node. That takes at most 20 seconds.
-          schema: { type: boolean, default: false }
-          example: true
+        - $ref: "#/components/parameters/AllNodes"
+        - $ref: "#/components/parameters/ImageFilter"
+        - $ref: "#/components/parameters/KeyProof"
         - name: limit
           in: query
           description: Maximum number of items.
@@ -1056,6 +1055,56 @@ paths:
                 nodes: 3
                 missing:
                   - { reason: no_answer, count: 1, names: [node-d] }
+                holders: null
+        "422": { $ref: "#/components/responses/Unprocessable" }
+        "500": { $ref: "#/components/responses/InternalError" }
+
+  /api/v1/pulls:
+    get:
+      operationId: list_pulls
+      tags: [operations]
+      summary: List containerd's pulls
+      description: |
+        How long each pull took, where its layers came from, and what it mostly waited for, as `peerd pulls` shows it. Each node remembers its
+        last 1,000 pulls, until it restarts.
+
+        An image has its name if `/api/v1/items` would show that name, or if the request has `X-Peerd-Key-Proof`.
+      parameters:
+        - $ref: "#/components/parameters/AllNodes"
+        - $ref: "#/components/parameters/ImageFilter"
+        - $ref: "#/components/parameters/KeyProof"
+        - name: limit
+          in: query
+          description: Maximum number of pulls.
+          schema: { type: integer, minimum: 1, maximum: 10000, default: 100 }
+          example: 20
+        - $ref: "#/components/parameters/CorrelationId"
+      responses:
+        "200":
+          description: The pulls, newest first.
+          headers: *common_headers
+          content:
+            application/json:
+              schema: { $ref: "#/components/schemas/PullList" }
+              example:
+                pulls:
+                  - node: node-b
+                    image: docker.io/library/app:v1
+                    registry: docker.io
+                    digest: sha256:151d6fa038e2310ce61a8d19738061032ef8cb3951f05466a321c0c9fc077ceb
+                    state: complete
+                    error: null
+                    before_peerd: false
+                    started_at: "2025-06-01T09:23:45Z"
+                    seconds: 6.4
+                    last_byte_seconds: 5.1
+                    bytes: { present: 4194304, prepared: 0, cache: 0, peer: 50331648, upstream: 12582912, bypassed: 0, lazy: 0 }
+                    waited_for: { kind: peer, name: node-a, seconds: 3.9 }
+                nodes: 3
+                missing:
+                  - { reason: older_version, count: 1, names: [node-d] }
+                private_names: false
+                now: "2025-06-01T09:25:00Z"
         "422": { $ref: "#/components/responses/Unprocessable" }
         "500": { $ref: "#/components/responses/InternalError" }
 
@@ -1489,6 +1538,29 @@ components:
         other hosts after a redirect. It is never logged.
 
   parameters:
+    AllNodes:
+      name: all_nodes
+      in: query
+      description: Ask all members, not only this node. That takes at most 20 seconds.
+      schema: { type: boolean, default: false }
+      example: true
+    ImageFilter:
+      name: image
+      in: query
+      description: >-
+        Only this image: a name as in Docker, without a tag for all its tags, or the beginning of a digest. A name that the client may not see
+        matches nothing.
+      schema: { type: string, minLength: 1, maxLength: 1000 }
+      example: docker.io/library/app:v1
+    KeyProof:
+      name: X-Peerd-Key-Proof
+      in: header
+      description: >-
+        Shows that the client can read the node's `--tls-key`, and so may see the names of private images. It is `SECONDS:MAC`: the time since the
+        epoch, within a minute of the node's, and the HMAC-SHA256 of `peerd names SECONDS` in hex, with the file's bytes as the key. A wrong proof
+        counts as none.
+      schema: { type: string }
+      example: "1748769825:3f9a3c0e5b1d7a64c2e8f0b19d4a7c53e6b8210f9d3c5a7e1b4f6082d9c3e5a7"
     Name:
       name: name
       in: path
@@ -2274,7 +2346,10 @@ components:
       description: What a node has saved and missed since its start, in bytes. `peerd selftest` does not count.
       required: [delivered, upstream, bypassed]
       properties:
-        delivered: { type: integer, minimum: 0, description: "Sent to clients, or given to containerd to be unpacked before a pull." }
+        delivered: { type: integer, minimum: 0, description: "What clients got: the bytes sent to them, without `repeated`, and with `prepared`." }
+        repeated: { type: integer, minimum: 0, description: Sent to containerd more than once for one pull. }
+        prepared: { type: integer, minimum: 0, description: "Layers that were unpacked before a pull, and that a pull has then used." }
+        unused_prepared: { type: integer, minimum: 0, description: "Layers that were unpacked before a pull, and that no pull has used so far." }
         upstream: { type: integer, minimum: 0, description: "Received from upstream, also in advance." }
         bypassed: { type: integer, minimum: 0, description: Layers that containerd has pulled without the node. }
     Report:
@@ -2491,7 +2566,8 @@ components:
           description: Live nodes that did not answer. They are not counted.
           items: { type: string }
         served_bytes: { type: integer, minimum: 0, description: Sent to clients. }
-        delivered_bytes: { type: integer, minimum: 0, description: "`served_bytes`, and the layers that containerd unpacked before a pull." }
+        delivered_bytes: { type: integer, minimum: 0, description: "The sum of `delivered` in each node's `Balance`." }
+        unused_prepared_bytes: { type: integer, minimum: 0, description: Layers that were unpacked for a pull that has not come. They save nothing. }
         upstream_bytes: { type: integer, minimum: 0, description: "Received from upstream, also in advance, but not from `peerd selftest`." }
         bypassed_bytes: { type: integer, minimum: 0, description: Layers that containerd has pulled without peerd. They are in no other sum. }
         saved_share:
@@ -2570,6 +2646,18 @@ components:
           type: array
           description: Members whose content is not in the list, or only in part.
           items: { $ref: "#/components/schemas/MissingNodes" }
+        holders:
+          type: [array, "null"]
+          description: With `image`, the nodes that have each of the items; otherwise null.
+          items: { $ref: "#/components/schemas/Holders" }
+    Holders:
+      type: object
+      description: The nodes that have an image.
+      required: [id, complete, partial]
+      properties:
+        id: { type: string, description: The item's `id`. }
+        complete: { type: array, items: { type: string }, description: The names of the nodes that have all of it. }
+        partial: { type: array, items: { type: string }, description: The names of the nodes that have a part of it. }
     Item:
       type: object
       description: An image with its layers, a file, a model with its files, or a blob of no known image.
@@ -2601,9 +2689,76 @@ components:
         reason:
           type: string
           enum: [no_answer, older_version, truncated]
-          description: They have failed or did not answer in time, their version cannot list items, or they sent only their most recently read ones.
+          description: They have failed or did not answer in time, their version has no such list, or they sent only their most recently read ones.
         count: { type: integer, minimum: 1, description: Number of these members. }
         names: { type: array, items: { type: string }, description: The names of the first ten. }
+
+    PullList:
+      type: object
+      description: The pulls of a node or of the cluster.
+      required: [pulls, nodes, missing, private_names, now]
+      properties:
+        pulls:
+          type: array
+          description: Newest first.
+          items: { $ref: "#/components/schemas/Pull" }
+        nodes: { type: integer, minimum: 1, description: "Number of nodes that answered, including this one." }
+        missing:
+          type: array
+          description: Members whose pulls are unknown.
+          items: { $ref: "#/components/schemas/MissingNodes" }
+        private_names: { type: boolean, description: Whether the request has proved that it may see the names of private images. }
+        now: { type: string, format: date-time, description: "The time of the node that answers, in UTC." }
+    Pull:
+      type: object
+      description: One pull of an image by one machine's containerd.
+      required: [node, image, registry, digest, state, error, before_peerd, started_at, seconds, last_byte_seconds, bytes, waited_for]
+      properties:
+        node: { type: string, description: The node's name. }
+        image: { type: [string, "null"], description: "`registry/repository`, with the tag or digest that was pulled; null if the name is private." }
+        registry: { type: string, description: The image's registry. }
+        digest: { type: [string, "null"], description: "Of its index or manifest; null if the name was not resolved." }
+        state:
+          type: string
+          enum: [running, complete, failed, abandoned, unknown]
+          description: >-
+            `abandoned`: containerd stopped in the middle of a layer, without an error of the node. `unknown`: the node cannot see what containerd
+            did afterwards, because it has no connection to it, or the pull was for another of its namespaces.
+        error: { type: [string, "null"], description: "The last error that the node gave containerd, unless the pull completed; it names no image." }
+        before_peerd: { type: boolean, description: Whether it began before peerd ran on this machine. }
+        started_at: { type: string, format: date-time, description: "By its node's clock, in UTC." }
+        seconds: { type: number, minimum: 0, description: "Until containerd had the image; otherwise until now, or until its last request ended." }
+        last_byte_seconds:
+          type: [number, "null"]
+          minimum: 0
+          description: Until the last byte of its layers; null while it runs, if it downloaded none, or if the node could not see that.
+        bytes: { $ref: "#/components/schemas/PullBytes" }
+        waited_for:
+          description: What took most of its time; null if the node could not see that.
+          oneOf: [{ $ref: "#/components/schemas/PullWait" }, { type: "null" }]
+    PullBytes:
+      type: object
+      description: The compressed layers of a pull, each byte once. For a complete pull, their sum is the size of the image's layers.
+      required: [present, prepared, cache, peer, upstream, bypassed, lazy]
+      properties:
+        present: { type: integer, minimum: 0, description: containerd had them already. }
+        prepared: { type: integer, minimum: 0, description: The node had unpacked them for this pull. }
+        cache: { type: integer, minimum: 0, description: The node had them already. }
+        peer: { type: integer, minimum: 0, description: The node got them from other nodes. }
+        upstream: { type: integer, minimum: 0, description: The node got them from the registry. }
+        bypassed: { type: integer, minimum: 0, description: containerd or its snapshotter got them without the node. }
+        lazy: { type: integer, minimum: 0, description: "The pull did not download them, and they are read when they are needed." }
+    PullWait:
+      type: object
+      description: Something that a pull has waited for.
+      required: [kind, name, seconds]
+      properties:
+        kind:
+          type: string
+          enum: [upstream, peer, limit, disk, containerd]
+          description: "`disk` is that of the node's cache. `containerd` stores and unpacks layers, which mostly depends on its disk."
+        name: { type: [string, "null"], description: "The peer's name, or the option of the limit; otherwise null." }
+        seconds: { type: number, minimum: 0, description: How long. }
 
     ContentList:
       type: object

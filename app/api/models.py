@@ -65,8 +65,17 @@ class Balance(BaseModel):
 
     model_config = ConfigDict(frozen=True)
     delivered: Annotated[
-        int, Field(description="Sent to clients, or given to containerd to be unpacked before a pull.", ge=0)
+        int,
+        Field(description="What clients got: the bytes sent to them, without `repeated`, and with `prepared`.", ge=0),
     ]
+    repeated: Annotated[int | None, Field(description="Sent to containerd more than once for one pull.", ge=0)] = None
+    prepared: Annotated[
+        int | None, Field(description="Layers that were unpacked before a pull, and that a pull has then used.", ge=0)
+    ] = None
+    unused_prepared: Annotated[
+        int | None,
+        Field(description="Layers that were unpacked before a pull, and that no pull has used so far.", ge=0),
+    ] = None
     upstream: Annotated[int, Field(description="Received from upstream, also in advance.", ge=0)]
     bypassed: Annotated[int, Field(description="Layers that containerd has pulled without the node.", ge=0)]
 
@@ -183,7 +192,11 @@ class Savings(BaseModel):
     unanswered: Annotated[list[str], Field(description="Live nodes that did not answer. They are not counted.")]
     served_bytes: Annotated[int, Field(description="Sent to clients.", ge=0)]
     delivered_bytes: Annotated[
-        int | None, Field(description="`served_bytes`, and the layers that containerd unpacked before a pull.", ge=0)
+        int | None, Field(description="The sum of `delivered` in each node's `Balance`.", ge=0)
+    ] = None
+    unused_prepared_bytes: Annotated[
+        int | None,
+        Field(description="Layers that were unpacked for a pull that has not come. They save nothing.", ge=0),
     ] = None
     upstream_bytes: Annotated[
         int, Field(description="Received from upstream, also in advance, but not from `peerd selftest`.", ge=0)
@@ -211,6 +224,15 @@ class GoalRemark(BaseModel):
     why: Annotated[str | None, Field(description="The reason, for people.")]
     count: Annotated[int, Field(description="Number of these nodes; 0 if the remark is that nodes are lacking.", ge=0)]
     names: Annotated[list[str], Field(description="The first ten of them.")]
+
+
+class Holders(BaseModel):
+    """The nodes that have an image."""
+
+    model_config = ConfigDict(frozen=True)
+    id: Annotated[str, Field(description="The item's `id`.")]
+    complete: Annotated[list[str], Field(description="The names of the nodes that have all of it.")]
+    partial: Annotated[list[str], Field(description="The names of the nodes that have a part of it.")]
 
 
 class Item(BaseModel):
@@ -253,11 +275,40 @@ class MissingNodes(BaseModel):
     reason: Annotated[
         Literal["no_answer", "older_version", "truncated"],
         Field(
-            description="They have failed or did not answer in time, their version cannot list items, or they sent only their most recently read ones."
+            description="They have failed or did not answer in time, their version has no such list, or they sent only their most recently read ones."
         ),
     ]
     count: Annotated[int, Field(description="Number of these members.", ge=1)]
     names: Annotated[list[str], Field(description="The names of the first ten.")]
+
+
+class PullBytes(BaseModel):
+    """The compressed layers of a pull, each byte once. For a complete pull, their sum is the size of the image's layers."""
+
+    model_config = ConfigDict(frozen=True)
+    present: Annotated[int, Field(description="containerd had them already.", ge=0)]
+    prepared: Annotated[int, Field(description="The node had unpacked them for this pull.", ge=0)]
+    cache: Annotated[int, Field(description="The node had them already.", ge=0)]
+    peer: Annotated[int, Field(description="The node got them from other nodes.", ge=0)]
+    upstream: Annotated[int, Field(description="The node got them from the registry.", ge=0)]
+    bypassed: Annotated[int, Field(description="containerd or its snapshotter got them without the node.", ge=0)]
+    lazy: Annotated[
+        int, Field(description="The pull did not download them, and they are read when they are needed.", ge=0)
+    ]
+
+
+class PullWait(BaseModel):
+    """Something that a pull has waited for."""
+
+    model_config = ConfigDict(frozen=True)
+    kind: Annotated[
+        Literal["upstream", "peer", "limit", "disk", "containerd"],
+        Field(
+            description="`disk` is that of the node's cache. `containerd` stores and unpacks layers, which mostly depends on its disk."
+        ),
+    ]
+    name: Annotated[str | None, Field(description="The peer's name, or the option of the limit; otherwise null.")]
+    seconds: Annotated[float, Field(description="How long.", ge=0.0)]
 
 
 class Content(BaseModel):
@@ -544,6 +595,55 @@ class ItemList(BaseModel):
     missing: Annotated[
         list[MissingNodes], Field(description="Members whose content is not in the list, or only in part.")
     ]
+    holders: Annotated[
+        list[Holders] | None, Field(description="With `image`, the nodes that have each of the items; otherwise null.")
+    ] = None
+
+
+class Pull(BaseModel):
+    """One pull of an image by one machine's containerd."""
+
+    model_config = ConfigDict(frozen=True)
+    node: Annotated[str, Field(description="The node's name.")]
+    image: Annotated[
+        str | None,
+        Field(
+            description="`registry/repository`, with the tag or digest that was pulled; null if the name is private."
+        ),
+    ]
+    registry: Annotated[str, Field(description="The image's registry.")]
+    digest: Annotated[str | None, Field(description="Of its index or manifest; null if the name was not resolved.")]
+    state: Annotated[
+        Literal["running", "complete", "failed", "abandoned", "unknown"],
+        Field(
+            description="`abandoned`: containerd stopped in the middle of a layer, without an error of the node. `unknown`: the node cannot see what containerd did afterwards, because it has no connection to it, or the pull was for another of its namespaces."
+        ),
+    ]
+    error: Annotated[
+        str | None,
+        Field(
+            description="The last error that the node gave containerd, unless the pull completed; it names no image."
+        ),
+    ]
+    before_peerd: Annotated[bool, Field(description="Whether it began before peerd ran on this machine.")]
+    started_at: Annotated[AwareDatetime, Field(description="By its node's clock, in UTC.")]
+    seconds: Annotated[
+        float,
+        Field(
+            description="Until containerd had the image; otherwise until now, or until its last request ended.", ge=0.0
+        ),
+    ]
+    last_byte_seconds: Annotated[
+        float | None,
+        Field(
+            description="Until the last byte of its layers; null while it runs, if it downloaded none, or if the node could not see that.",
+            ge=0.0,
+        ),
+    ]
+    bytes: PullBytes
+    waited_for: Annotated[
+        PullWait | None, Field(description="What took most of its time; null if the node could not see that.")
+    ]
 
 
 class ContentList(BaseModel):
@@ -691,6 +791,19 @@ class GoalList(BaseModel):
         list[str],
         Field(description="Why nodes cannot read their list or their labels, each with the name of one such node."),
     ]
+
+
+class PullList(BaseModel):
+    """The pulls of a node or of the cluster."""
+
+    model_config = ConfigDict(frozen=True)
+    pulls: Annotated[list[Pull], Field(description="Newest first.")]
+    nodes: Annotated[int, Field(description="Number of nodes that answered, including this one.", ge=1)]
+    missing: Annotated[list[MissingNodes], Field(description="Members whose pulls are unknown.")]
+    private_names: Annotated[
+        bool, Field(description="Whether the request has proved that it may see the names of private images.")
+    ]
+    now: Annotated[AwareDatetime, Field(description="The time of the node that answers, in UTC.")]
 
 
 class MembersEvent(BaseModel):

@@ -133,6 +133,10 @@ class Layout:
         self.kept = self._base / "kept.json"
         self.trash = self._base / "trash"
 
+    def is_new(self) -> bool:
+        """Whether no node has used this folder yet."""
+        return not os.path.lexists(self.lock)
+
     def prepare(self) -> None:
         """Create the folders. Delete what interrupted changes have left, and a cache in the former format `v1`."""
         names = {"contents", "names", "trash"}

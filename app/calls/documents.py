@@ -4,13 +4,14 @@ The annotations are the rules that `from_json` checks. Unknown fields are ignore
 """
 
 import json
+import operator
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Annotated, Literal, NamedTuple, Self
 
 from pydantic import AliasChoices, Field, PlainSerializer, PlainValidator, StrictBool
 
-from app.api.models import Finding, Item
+from app.api.models import Finding, Item, Pull
 from app.consent.copies import Audience
 from app.content.byte_range import chunk_count
 from app.content.digest import Digest
@@ -51,6 +52,8 @@ _References = Annotated[tuple[str, ...], Field(min_length=1, max_length=REFERENC
 _Positions = Annotated[frozenset[Annotated[Count, Field(lt=REFERENCES_MAX)]], PlainSerializer(sorted)]
 _Seconds = Annotated[float, Field(strict=True, ge=0)]
 _Positive = Annotated[int, Field(strict=True, gt=0, lt=COUNT_MAX)]
+_ADDED = Field(exclude_if=operator.not_)
+"""For a field that a document has got later: it is left out if it has its default."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -200,7 +203,10 @@ class Load(Document):
 
     Attributes:
         from_upstream: what upstream has sent to the node recently, newest first.
-        unpacked: layers that the node has written to containerd, without a request.
+        unpacked: layers that the node has written to containerd without a request, and that a pull has used. Up to
+            0.5.0, also the others.
+        unused_prepared: those others.
+        repeated: the part of the served bytes that containerd had got already.
         selftest: the part of `received_upstream` that came from `peerd selftest`.
         bypassed: layers that containerd has pulled without the node.
     """
@@ -218,6 +224,8 @@ class Load(Document):
     unpacked: Count = 0
     selftest: Count = 0
     bypassed: Count = 0
+    repeated: Annotated[Count, _ADDED] = 0
+    unused_prepared: Annotated[Count, _ADDED] = 0
 
     @property
     def served(self) -> int:
@@ -227,7 +235,7 @@ class Load(Document):
     @property
     def delivered(self) -> int:
         """All that clients have got."""
-        return self.served + self.unpacked
+        return max(0, self.served - self.repeated) + self.unpacked
 
     @property
     def upstream(self) -> int:
@@ -259,10 +267,14 @@ class JobId(Document):
 
 @dataclass(frozen=True, slots=True)
 class ItemsRequest(Document):
-    """Asks a node for at most `limit` items. `consent` is the asker's `--consent`, which may forbid more names."""
+    """Asks a node for at most `limit` items.
+
+    `consent` is the asker's `--consent`, which may forbid more names. `has_key`: whether its client may see all names.
+    """
 
     consent: str
     limit: _Positive
+    has_key: Annotated[StrictBool, _ADDED] = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -277,6 +289,24 @@ class NodeItems(Document):
     parts: list[str]
     nodes: int = 1
     missing: tuple[()] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class PullsRequest(Document):
+    """Asks a node for its newest `limit` pulls, or for those of an `image`. The rest is as in `ItemsRequest`."""
+
+    consent: str
+    limit: Count
+    image: str | None = None
+    has_key: StrictBool = False
+
+
+@dataclass(frozen=True, slots=True)
+class NodePulls(Document):
+    """The answer, newest first, and how long the node has been running."""
+
+    pulls: list[Pull]
+    uptime_seconds: _Seconds
 
 
 @dataclass(frozen=True, slots=True)

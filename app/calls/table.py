@@ -72,6 +72,7 @@ PROGRESS = Call("GET", "/orders/bring/{id}", documents.JobId, documents.PullProg
 LOAD = Call("GET", "/load", Document, documents.Load)
 HEALTH = Call("POST", "/health", Document, documents.NodeHealth)
 ITEMS = Call("POST", "/items", documents.ItemsRequest, documents.NodeItems)
+PULLS = Call("POST", "/pulls", documents.PullsRequest, documents.NodePulls)
 GOALS = Call("POST", "/goals", documents.GoalQuestion, documents.GoalReports)
 PULLING = Call("POST", "/pulling", documents.PulledImage, Document)
 PULLED = Call("POST", "/pulled", documents.PulledImage, Document)

@@ -10,7 +10,7 @@ import click
 from app.cli.options import config_option
 from app.client.node import Node
 from app.settings import Address
-from app.settings.loading import load_http_addr
+from app.settings.loading import load_http_addr, load_tls_key
 
 
 def _node(ctx: click.Context, parameter: click.Parameter, value: str | None) -> Node | None:  # noqa: ARG001 - click's
@@ -38,6 +38,17 @@ def node_option(function: Callable[..., Any]) -> Callable[..., Any]:
     @functools.wraps(function)
     def command(*, node: Node | None, config: str | None, **values: Any) -> Any:
         return function(node=node or node_at(load_http_addr(config, os.environ)), **values)
+
+    return configured_node_option(config_option(command))
+
+
+def keyed_node_option(function: Callable[..., Any]) -> Callable[..., Any]:
+    """As `node_option`. The command also receives `key`: the node's `--tls-key`, or None if it cannot read that."""
+
+    @functools.wraps(function)
+    def command(*, node: Node | None, config: str | None, **values: Any) -> Any:
+        node = node or node_at(load_http_addr(config, os.environ))
+        return function(node=node, key=load_tls_key(config, os.environ), **values)
 
     return configured_node_option(config_option(command))
 

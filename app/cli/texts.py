@@ -4,12 +4,15 @@ import re
 from collections.abc import Iterator
 
 import rich.box
+from rich.console import Console
 from rich.table import Table
 from rich.text import Text
 
 from app.api.models import GoalStatus
 
 _HASH = re.compile(r"(?:(?<=sha256:)|(?<=sha512:)|(?<=url:)|(?<=@))([0-9a-f]{12})[0-9a-f]{28,}")
+
+_PIPE_WIDTH = 100_000
 
 
 def bytes_text(count: float) -> str:
@@ -38,6 +41,14 @@ def seconds_text(seconds: float) -> str:
         if seconds >= size:
             return f"{seconds // size:.0f} {name} {seconds % size // small:.0f} {small_name}"
     raise AssertionError(seconds)
+
+
+def new_console() -> Console:
+    """A console that writes one line for each row of a table into a pipe, for grep."""
+    console = Console()
+    if not console.is_terminal:
+        console.width = _PIPE_WIDTH
+    return console
 
 
 def new_table(title: str, *headings: str) -> Table:

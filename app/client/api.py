@@ -1,9 +1,10 @@
 """Typed functions for a node's /api/v1 (see openapi/). All raise NodeUnreachable and NodeRefused."""
 
 import json
+import time
 from dataclasses import asdict
 from typing import TypeVar
-from urllib.parse import quote
+from urllib.parse import quote, urlencode
 
 import httpx
 from pydantic import BaseModel, ValidationError
@@ -13,6 +14,7 @@ from app.api.models import (
     ItemList,
     MemberList,
     Preheat,
+    PullList,
     Purge,
     Report,
     Savings,
@@ -21,6 +23,7 @@ from app.api.models import (
     UnknownNodes,
 )
 from app.client.node import Node, NodeRefused, NodeUnreachable, fault_text
+from app.content import key_proof
 from app.content.reference import ALL_FILES, Selection
 
 _Model = TypeVar("_Model", bound=BaseModel)
@@ -41,12 +44,31 @@ def transfers(node: Node) -> TransferList:
     return _call(node, TransferList, "GET", "/api/v1/transfers")
 
 
-def items(node: Node, *, all_nodes: bool, limit: int) -> ItemList:
-    """Return the images, files and models of the node, or of all nodes."""
-    found = _if_known(node, ItemList, f"/api/v1/items?all_nodes={str(all_nodes).lower()}&limit={limit}")
+def items(node: Node, *, all_nodes: bool, limit: int, image: str | None = None, key: bytes | None = None) -> ItemList:
+    """Return the images, files and models of the node, or of all nodes. The node's `key` opens private names."""
+    found = _if_known(node, ItemList, f"/api/v1/items?{_query(limit, image, all_nodes=all_nodes)}", **_proof(key))
     if found is None:
         raise NodeUnreachable(f"{node.url} runs an older version of peerd, which cannot list its content")
+    if image is not None and found.holders is None:
+        raise NodeUnreachable(f"{node.url} runs an older version of peerd, which cannot list one image")
     return found
+
+
+def pulls(node: Node, *, all_nodes: bool, limit: int, image: str | None, key: bytes | None) -> PullList:
+    """Return the pulls of the node, or of all nodes. The arguments are as for `items`."""
+    found = _if_known(node, PullList, f"/api/v1/pulls?{_query(limit, image, all_nodes=all_nodes)}", **_proof(key))
+    if found is None:
+        raise NodeUnreachable(f"{node.url} runs an older version of peerd, which records no pulls")
+    return found
+
+
+def _query(limit: int, image: str | None, *, all_nodes: bool) -> str:
+    fields = {"all_nodes": str(all_nodes).lower(), "limit": limit}
+    return urlencode(fields if image is None else fields | {"image": image}, errors="surrogateescape")
+
+
+def _proof(key: bytes | None) -> dict[str, str]:
+    return {} if key is None else {key_proof.HEADER: key_proof.key_proof(key, time.time())}
 
 
 def savings(node: Node) -> Savings:
@@ -96,9 +118,9 @@ def purge(node: Node, target: str, *, all_nodes: bool) -> Purge:
     return _call(node, Purge, "DELETE", f"/api/v1/contents/{quote(target, safe=':')}{query}")
 
 
-def _if_known(node: Node, model: type[_Model], target: str) -> _Model | None:
+def _if_known(node: Node, model: type[_Model], target: str, **headers: str) -> _Model | None:
     try:
-        return _call(node, model, "GET", target)
+        return _call(node, model, "GET", target, None, **headers)
     except NodeRefused as error:
         if error.status != 404:
             raise

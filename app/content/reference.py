@@ -107,6 +107,25 @@ def split_image(text: str) -> tuple[str | None, str, str | None, str | None]:
     return registry, repository, tag if colon else None, digest if at else None
 
 
+def is_image(wanted: str, name: str | None, digest: str) -> bool:
+    """Whether a user who writes `wanted` means the image with this digest and full name, which may be unknown.
+
+    `wanted` is the beginning of a digest, or a name as in Docker. But without a tag, it means all tags.
+    """
+    if wanted.startswith(("sha256:", "sha512:")):
+        return digest.startswith(wanted)
+    if name is None:
+        return False
+    registry, repository, tag, wanted_digest = split_image(wanted)
+    registry = (registry or docker_hub.NAME).lower()
+    if registry in docker_hub.IN_REFERENCES:
+        registry = docker_hub.NAME
+        repository = docker_hub.full_repository(repository)
+    its_registry, its_repository, its_tag, _ = split_image(name)
+    is_version = tag in (None, its_tag) if wanted_digest is None else digest.startswith(wanted_digest)
+    return is_version and (registry, repository) == ((its_registry or "").lower(), its_repository)
+
+
 def is_registry(component: str) -> bool:
     """Whether the first component of an image name is the registry and not part of the repository."""
     return component.lower() == "localhost" or "." in component or ":" in component

@@ -107,6 +107,10 @@ class NodeOffer(ABC):
     def was_from_memory(self) -> bool:
         """After a fetch: whether the node has said that these bytes were on no disk since upstream sent them."""
 
+    def is_relaying(self) -> bool:
+        """During a fetch: whether the node is not the cause of a delay, because upstream has yet to send the chunk."""
+        return False
+
 
 class RunSink(Sink, ABC):
     """A sink for a chunk that can also take the chunks after it, as one *run* (`app.fetching.runs`).

@@ -1,6 +1,6 @@
 """Counts the layers that containerd has pulled without this node, and keeps a finding for each registry.
 
-A bypass is observed: containerd has stored a layer that this node has not supplied. The cause only explains it. A
+A bypass is observed: the record of a pull has bytes that this node has not supplied. The cause only explains it. A
 finding ends when a pull from its registry goes through this node, when its cause in containerd's configuration or in
 DNS is gone, or after the time of its cause. The reads of overlaybd that this node redirects to upstream count too.
 """
@@ -12,13 +12,12 @@ from dataclasses import dataclass
 
 from cachetools import LRUCache, TTLCache
 
-from app.containerd.store.pulls import Pull
 from app.content.reference import parse_registry
 from app.doctor import causes
 from app.doctor.causes import Cause
 from app.doctor.finding import Finding
-from app.doctor.supplies import Supplies
 from app.errors import BadRequest, PeerdError
+from app.pulls.record import Pull
 from app.settings import MirroredRegistry
 
 log = logging.getLogger(__name__)
@@ -64,7 +63,6 @@ class Bypasses:
         count: Callable[[str, int], None],
         clock: Callable[[], float] = time.time,
     ) -> None:
-        self.supplies = Supplies()
         self._hosts = hosts
         self._count = count
         self._clock = clock
@@ -93,20 +91,20 @@ class Bypasses:
         self._challenged_at.pop(registry.lower(), None)
 
     def pulled(self, pull: Pull) -> None:
-        """Account for a pull that containerd has completed."""
-        balance = self.supplies.settle(pull, self._clock())
+        """Account for a pull that has ended."""
         registry = pull.registry
-        if not is_host(registry):
+        if pull.state != "complete" or pull.is_before_peerd or pull.is_excluded or not is_host(registry):
             return
-        if balance.bypassed:
-            self._count(registry.lower(), balance.bypassed)
+        if pull.bytes.bypassed:
+            self._count(registry.lower(), pull.bytes.bypassed)
             cause = (
                 causes.of_name(registry, self._hosts)
                 or self._error_since(registry.lower(), pull.began_at)
                 or self._challenge_since(registry.lower(), pull.began_at)
+                or causes.of_snapshotter(pull.snapshotter)
             )
-            self.add(registry, cause, balance.bypassed)
-        elif balance.supplied:
+            self.add(registry, cause, pull.bytes.bypassed)
+        elif pull.bytes.sent or pull.bytes.lazy:
             self._errors.pop(registry.lower(), None)
             self._challenged_at.pop(registry.lower(), None)
             self._by_host.pop(registry, None)

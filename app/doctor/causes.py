@@ -110,6 +110,15 @@ def _forbidden(registry: str, hosts: Sequence[MirroredRegistry]) -> Cause:
     return Cause(why, f"add the host that the node's log names {_TO_ALLOWED}", Severity.FAILED, LASTING_SECONDS)
 
 
+def of_snapshotter(name: str | None) -> Cause | None:
+    """The cause if a snapshotter has layers that containerd has not stored, and that nobody has read from this node."""
+    if name is None:
+        return None
+    why = f"the snapshotter {name} has got layers without asking this node"
+    advice = "set it up to read through peerd (docs/lazy-loading.md), and turn SOCI's parallel mode off"
+    return Cause(why, advice, seconds=LASTING_SECONDS)
+
+
 def of_redirect(host: str, error: PeerdError) -> Cause:
     """The cause if this node has sent overlaybd to a host, which may be a registry or its store."""
     if isinstance(error, UpstreamForbidden):

@@ -30,12 +30,13 @@ class Release:
     """The Helm release that a node belongs to.
 
     `values_path` has the keys that lead to peerd's values in those of the release: `peerd`, after the name or alias of
-    each subchart. It is empty if the chart is too old to say.
+    each subchart. It is empty if the chart is too old to say, and `image`, peerd's own, is then None.
     """
 
     name: str
     namespace: str
     values_path: tuple[str, ...]
+    image: str | None = None
 
     @classmethod
     def of(cls, environ: Mapping[str, str]) -> Self | None:
@@ -44,7 +45,8 @@ class Release:
         if not name:
             return None
         path = environ.get("HELM_VALUES_PATH")
-        return cls(name, environ.get("HELM_RELEASE_NAMESPACE", "default"), tuple(path.split("/")) if path else ())
+        namespace = environ.get("HELM_RELEASE_NAMESPACE", "default")
+        return cls(name, namespace, tuple(path.split("/")) if path else (), environ.get("POD_IMAGE"))
 
 
 def worded(finding: Finding, release: Release | None) -> Finding:

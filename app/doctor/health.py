@@ -17,7 +17,6 @@ from app.calls.table import HEALTH
 from app.concurrency.single_flight import SingleFlight
 from app.concurrency.tasks import Tasks
 from app.containerd.store import ContainerdStore
-from app.containerd.store.pulls import Pull
 from app.doctor import causes
 from app.doctor.bypasses import Bypasses, is_host
 from app.doctor.chart import Release, worded
@@ -26,12 +25,14 @@ from app.doctor.finding import Finding, failed
 from app.doctor.lookups import WatchedDns
 from app.doctor.machines import Members
 from app.doctor.neighbours import why_unreachable
+from app.doctor.new_machine import NewMachine
 from app.doctor.report import report_of, unmirrored_text
 from app.doctor.surroundings import Surroundings
 from app.doctor.watch import Disk, MirroringWatch
 from app.errors import PeerdError, Unobtainable, UpstreamUnresolved
 from app.observability.metrics import Metrics, value_of
 from app.operations.items import CLUSTER_SECONDS
+from app.pulls.record import Pull
 from app.settings import Settings
 from peerd_gossip import Gossip
 
@@ -73,23 +74,31 @@ class Health:
         self._cluster = ClusterWatch(settings, gossip, others) if gossip else None
         self._surroundings = Surroundings(settings, cache, partial(value_of, metrics.not_kept), disk)
         self._keep_faults: Callable[[], Iterable[str]] = tuple
+        self._new_machine = NewMachine(settings, release.image if release else None)
         self._asking: SingleFlight[None, models.Report] = SingleFlight()
 
     @asynccontextmanager
     async def watching(self) -> AsyncIterator[None]:
-        """Watch within this block, in which containerd can use the node. Pulls that began earlier do not count."""
+        """Watch within this block, in which containerd can use the node."""
         async with Tasks() as tasks:
             if self._settings.hosts:
                 tasks.keep_running(self.mirroring.run, name="checking containerd")
             if self._cluster:
                 tasks.keep_running(self._cluster.watch_machines, name="checking machines")
                 tasks.keep_running(self._cluster.watch_neighbours, name="checking neighbours")
+                tasks.keep_running(partial(self._new_machine.watch, self._others), name="checking first pulls")
             tasks.keep_running(self._surroundings.watch_files, name="checking files")
             tasks.keep_running(self._surroundings.watch_disk, name="checking the disk")
             tasks.keep_running(self._log_new_findings, name="logging findings")
             tasks.keep_running(self._watch_dns, name="checking DNS")
-            with self._store.following_pulls(self._pulled):
-                yield
+            yield
+
+    def pulled(self, pull: Pull) -> None:
+        """Take the record of a pull that has ended."""
+        self._new_machine.pulled(pull)
+        self.bypasses.pulled(pull)
+        if self.bypasses.to_explain():
+            self.mirroring.check_soon()
 
     def follow_keeping(self, faults: Callable[[], Iterable[str]]) -> None:
         """Also list why the list of kept content cannot be applied."""
@@ -116,6 +125,7 @@ class Health:
             "overlaybd": self._surroundings.overlaybd,
             "keeping": [failed("kept content", fault, None) for fault in self._keep_faults()],
             "bypass": list(bypasses.values()),
+            "before_peerd": self._new_machine.findings(),
             "unmirrored": [one for one in self._forecast() if one.subject not in bypasses],
             "login": self.mirroring.logins,
         }
@@ -160,11 +170,6 @@ class Health:
     def _for_other_node(self, _request: Document) -> NodeHealth:
         findings = tuple(one.to_api([]) for one in self._findings())
         return NodeHealth(findings, self._cluster.unreachable if self._cluster else {})
-
-    def _pulled(self, pull: Pull) -> None:
-        self.bypasses.pulled(pull)
-        if self.bypasses.to_explain():
-            self.mirroring.check_soon()
 
     def _forecast(self) -> list[Finding]:
         """Images that containerd already has show which pulls will bypass this node."""

@@ -74,5 +74,6 @@ The modules
     who goes first     `hosts` and `window` for connections, `limit` and `paced` for bandwidth, `background` and `pause`
                        for the link
     digests            `proofs` verifies a whole blob while its chunks land
+    observation        `waiting` tells what a client waits for
     special cases      `uncached` passes on files without a validator; `in_order` is the `Asker` of a node without peers
 """

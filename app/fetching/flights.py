@@ -34,6 +34,7 @@ from app.fetching.in_order import next_in_order
 from app.fetching.limit import Limits
 from app.fetching.runs import Run
 from app.fetching.state import FetchState
+from app.fetching.waiting import Wait, wait_of
 
 log = logging.getLogger(__name__)
 
@@ -263,6 +264,13 @@ class Flights:
             peer_bytes=sum(one.peer_bytes for one in awaited),
         )
         return Activity(self.received_bytes(entry), waits)
+
+    def wait_of(self, entry: Entry) -> Wait | None:
+        """What the foremost client of the entry waits for; None if none waits for a chunk."""
+        awaited = (fill for fill in self._fills.get(entry, {}).values() if fill.waiting)
+        fill = min(awaited, key=lambda one: one.index, default=None)
+        run = None if fill is None else self._owner(entry, fill.index)
+        return None if fill is None or run is None else wait_of(fill, run, self.context.limits)
 
     def is_stalled(self, entry: Entry, index: int, seconds: float) -> bool:
         """Whether one source has sent nothing of chunk `index` for this time, or the blob has failed a client lately.

@@ -18,6 +18,7 @@ from app.content.source import SourceKind
 # Azure/peerd's buckets are linear and end at 0.4 s and 3 GiB/s; these cover the same range with a tenth of the series.
 _SECONDS = (0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1, 2.5, 5, 10, 30, 60, 300)
 _DISCOVERY_SECONDS = (0.00001, 0.000025, 0.00005, 0.0001, 0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.025, 0.1, 0.4)
+_PULL_SECONDS = (0.5, 1, 2.5, 5, 10, 30, 60, 120, 300, 900)
 _DIRECTIONS = ("sent", "received")
 _MIB_PER_SECOND = (1, 2.5, 5, 10, 16, 31, 46, 61, 76, 91, 121, 151, 226, 301, 451, 601, 901, 1201, 2986)
 
@@ -32,6 +33,7 @@ FINDING_KINDS = (
     "overlaybd",
     "keeping",
     "bypass",
+    "before_peerd",
     "unmirrored",
     "login",
 )
@@ -40,6 +42,7 @@ GOAL_REASONS = ("kept", "prepared")
 GOAL_STATES = ("waiting", "fetching", "unpacking", "ready", "failed", "skipped")
 AUDIENCES = ("everybody", "nodes", "accepted")
 MIRROR_FAULTS = ("containerd", "config_path", "mirror_file")
+PULL_SOURCES = ("present", "prepared", "cache", "peer", "upstream", "bypassed", "lazy")
 STALE_KINDS = ("file", "model", "tag")
 UPSTREAM_REFUSALS = ("address", "host", "redirect", "scheme", "userinfo")
 
@@ -83,6 +86,13 @@ class Metrics:
             ["self"],
             buckets=_DISCOVERY_SECONDS,
         )
+        pull_duration = histogram(
+            "peerd_pull_duration_seconds",
+            "Duration of complete pulls, until containerd had the image, by the source of most of their new bytes.",
+            ["source"],
+            buckets=_PULL_SECONDS,
+        )
+        self._pull_duration_of = {source: pull_duration.labels(source) for source in PULL_SOURCES}
         self._speed_of = {}
         for kind, senders in ((SourceKind.PEER, "peers"), (SourceKind.UPSTREAM, "upstream")):
             name = f"peerd_{kind.value}_response_speed_mib_per_second"
@@ -131,7 +141,7 @@ class Metrics:
     def _declare_savings(self, counter: Callable[..., Counter]) -> None:
         self.delivered = counter(
             "peerd_delivered_bytes_total",
-            "Bytes that clients of this node got: responses, and layers that containerd unpacked before a pull.",
+            "Bytes that clients of this node got: responses, each layer once, and prepared layers that pulls used.",
         )
         self.upstream_sent = counter(
             "peerd_upstream_bytes_total", "Bytes that upstream sent to this node, without those of `peerd selftest`."
@@ -217,6 +227,9 @@ class Metrics:
         )
         self.set_kept_ready({})
         self.kept_bytes = gauge("peerd_kept_bytes", "Bytes in the chunk cache that are kept for the list.")
+        self.prepared_unused = gauge(
+            "peerd_prepared_unused_bytes", "Layers that were unpacked before a pull, and that no pull has used so far."
+        )
         self.missing_copies = gauge(
             "peerd_kept_missing_copies",
             "Copies that the cluster lacks of entries with a number of copies, and this node of those for all nodes.",
@@ -246,6 +259,10 @@ class Metrics:
     def request_ended(self, handler: Literal["files", "oci"], status: int, seconds: float) -> None:
         """Record a GET request that bypassed FastAPI, which otherwise records the duration (`instrument`)."""
         self._duration_of("GET", handler, status).observe(seconds)
+
+    def pull_completed(self, source: str, seconds: float) -> None:
+        """Record the duration of a pull; `source` is one of PULL_SOURCES."""
+        self._pull_duration_of[source].observe(seconds)
 
     def source_answered(self, kind: SourceKind, count: int, seconds: float) -> None:
         """Record the speed of a response: `count` bytes in `seconds`. Only peers and upstream are recorded."""

@@ -1,4 +1,4 @@
-"""Counts the bytes by which the savings differ from the traffic of a node's listeners."""
+"""Tells which of the bytes that a node has received count as upstream's."""
 
 from typing import Final
 
@@ -13,20 +13,12 @@ SELFTEST_REGISTRY: Final = "selftest.test"
 
 
 class SavingsCounter:
-    """Layers that containerd gets for unpacking are in no response, but they spare a later pull its download.
-
-    The file of `peerd selftest` is received like any other, but comes from no upstream.
-    """
+    """The file of `peerd selftest` is received like any other, but comes from no upstream."""
 
     def __init__(self, settings: Settings, copies: Copies) -> None:
         self._selftest_urls = tuple(f"{one.url}/" for one in settings.registry if one.name == SELFTEST_REGISTRY)
         self._copies = copies
-        self.unpacked_bytes = 0
         self.selftest_bytes = 0
-
-    def unpacked(self, count: int) -> None:
-        """Count a layer that this node has written to containerd."""
-        self.unpacked_bytes += count
 
     def from_upstream(self, content: Content, span: ByteRange) -> None:
         """Take bytes that `Metrics.received` has counted as upstream's."""

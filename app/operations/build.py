@@ -6,17 +6,19 @@ from functools import partial
 
 from app.calls.documents import Load
 from app.calls.nodes import OtherNodes
-from app.calls.table import ITEMS, LOAD, PROGRESS, PULL, PURGE
+from app.calls.table import ITEMS, LOAD, PROGRESS, PULL, PULLS, PURGE
 from app.concurrency.tasks import Tasks
 from app.concurrency.threads import Threads
 from app.consent.build import Consent
 from app.containerd.store import ContainerdStore
 from app.hub.hub import Hub
-from app.operations.items import ClusterItems, Items
+from app.operations.items import ItemLists, Items
 from app.operations.loads import Loads
 from app.operations.preheat import Preheats
 from app.operations.puller import Puller
+from app.operations.pulls import PullLists
 from app.operations.purge import Purger
+from app.pulls.watch import Pulls
 from app.reading.build import Core
 from app.settings import Settings
 
@@ -33,6 +35,7 @@ class Operations:
         store: ContainerdStore,
         others: OtherNodes,
         *,
+        pulls: Pulls,
         load: Callable[[], Load],
         threads: Threads,
         tasks: Tasks,
@@ -45,9 +48,12 @@ class Operations:
         self.purge = partial(purger.purge_nodes, me=me, others=others)
         self.puller = Puller(core.cache, access, hubs, registry_hosts=hosts, is_announced=others.is_announced)
         self.preheats = Preheats(me, settings.zone or "", self.puller, others, tasks=tasks, rng=rng)
-        self.items = Items(core.cache, store, consent.labels, consent.records, threads=threads)
+        self.items = Items(
+            core.cache, store, consent.labels, consent.records, threads=threads, trusts_nodes=settings.tls is not None
+        )
         store.follow(self.items.changed)
-        self.cluster_items = ClusterItems(self.items, others)
+        self.item_lists = ItemLists(me, self.items, others)
+        self.pull_lists = PullLists(me, pulls.records, self.items, others)
         self.loads = Loads(others, tasks=tasks)
         self.routes = [
             PURGE.served_by(purger.purge),
@@ -55,4 +61,5 @@ class Operations:
             PROGRESS.served_by(lambda job: self.preheats.progress(job.id)),
             LOAD.served_by(lambda _: load()),
             ITEMS.served_by(self.items.for_other_node),
+            PULLS.served_by(self.pull_lists.for_other_node),
         ]

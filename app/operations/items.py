@@ -15,7 +15,7 @@ from datetime import UTC, datetime
 from functools import partial
 from typing import Literal
 
-from app.api.models import Item, ItemList, MissingNodes
+from app.api.models import Holders, Item, ItemList, MissingNodes
 from app.cache.chunk_cache import ChunkCache
 from app.calls.documents import PART_DIGITS, ItemsRequest, NodeItems
 from app.calls.nodes import OtherNodes, UnknownToNode
@@ -31,6 +31,7 @@ from app.content.digest import Digest
 from app.content.key import ContentKey
 from app.content.manifest_document import DOCUMENT_SIZE_MAX, children, is_document_type
 from app.content.names import Name
+from app.content.reference import is_image
 from app.errors import SourceError
 from app.hub.formats import LISTING_TYPE, RESPONSE_TYPE
 from app.observability.formats import Label
@@ -54,6 +55,7 @@ MISSING_NAMES_MAX = 10
 
 Kind = Literal["image", "file", "model", "blob"]
 Reason = Literal["no_answer", "older_version", "truncated"]
+_ByNode = Mapping[str, Sequence[Item]]
 
 
 @dataclass(frozen=True, slots=True)
@@ -87,12 +89,23 @@ class _Group:
 
 
 class Items:
-    """The items of this node. `changed` must receive the changes of `store`."""
+    """The items of this node. `changed` must receive the changes of `store`.
+
+    `trusts_nodes`: whether other nodes prove who they are, so that they may ask for private names.
+    """
 
     def __init__(
-        self, cache: ChunkCache, store: ContainerdStore, labels: Labels, records: Records, *, threads: Threads
+        self,
+        cache: ChunkCache,
+        store: ContainerdStore,
+        labels: Labels,
+        records: Records,
+        *,
+        threads: Threads,
+        trusts_nodes: bool = False,
     ) -> None:
         self.consent = labels.consent
+        self.trusts_nodes = trusts_nodes
         self._cache = cache
         self._store = store
         self._labels = labels
@@ -114,17 +127,32 @@ class Items:
         self._manifests = {digest: known for digest, known in self._manifests.items() if digest in held}
         return held
 
-    async def for_client(self, limit: int) -> NodeItems:
-        """The list for a client of this node."""
-        return await self._list(self._known_labels(), limit)
+    async def for_client(self, limit: int, *, has_key: bool = False) -> NodeItems:
+        """The list for a client of this node. With the node's key, it has the names of all images in containerd."""
+        return await self._list(self._known_labels(has_key=has_key), limit)
 
     async def for_other_node(self, request: ItemsRequest) -> NodeItems:
         """The list for the clients of another node, with only those names that the rules of both nodes allow."""
-        labels: list[Label] = []
-        if request.consent in (Mode.CLUSTER, self.consent):
-            # With `--registry-auth`, this node's clients get private images without a credential. Other nodes' may not.
-            labels = [one for one in self._known_labels() if self.consent == Mode.CLUSTER or not self._is_private(one)]
+        has_key = request.has_key and self.trusts_nodes
+        labels = self._known_labels(has_key=True) if has_key else self._labels_for(request.consent)
         return await self._list(labels, min(request.limit, NODE_ITEMS_MAX))
+
+    def shown_names(self, names: set[str], consent: str | None = None) -> set[str]:
+        """Those names of images that this node's clients may see, or those of another node with this `--consent`."""
+        if self.consent == Mode.CLUSTER and consent in (None, Mode.CLUSTER):
+            return names
+        labels = [one for one in self._labels if one.kind == "image" and one.name in names]
+        return {one.name for one in labels if consent is None or self._is_for(consent, one)}
+
+    def _labels_for(self, consent: str) -> list[Label]:
+        return [one for one in self._known_labels() if self._is_for(consent, one)]
+
+    def _is_for(self, consent: str, label: Label) -> bool:
+        """Whether the clients of another node with this `--consent` may see one of the labels."""
+        if consent not in (Mode.CLUSTER, self.consent):
+            return False
+        # With `--registry-auth`, this node's clients get private images without a credential. Other nodes' may not.
+        return self.consent == Mode.CLUSTER or not self._is_private(label)
 
     async def namer(self) -> Callable[[str], str | None]:
         """Return a function that finds the name for a content key. A shared layer gets that of its latest image."""
@@ -142,11 +170,14 @@ class Items:
 
         return name_of
 
-    def _known_labels(self) -> list[Label]:
+    def _known_labels(self, *, has_key: bool = False) -> list[Label]:
         """The latest first. Nothing tells whether containerd needed a credential, so its own tags count as private."""
         labels = list(self._labels)
-        if is_shown(self.consent, is_anonymous=False):
+        if has_key or is_shown(self.consent, is_anonymous=False):
             labels[:0] = [Label("image", tag, str(digest), 0) for tag, digest in self._containerd_tags.items()]
+        if has_key:
+            images = (image for images in self._store.images().values() for image in images)
+            labels[:0] = [Label("image", str(image.location), str(image.root), 0) for image in images]
         return labels[::-1]
 
     def _is_private(self, label: Label) -> bool:
@@ -282,48 +313,82 @@ def _item(group: _Group, held: Sequence[_Held]) -> Item:
     )
 
 
-class ClusterItems:
-    """The items of all nodes. Each node is asked for each list, so nothing is exchanged while nobody looks."""
+class ItemLists:
+    """The items of one node or of all. Each node is asked for each list, so nothing is exchanged while nobody looks."""
 
-    def __init__(self, own: Items, others: OtherNodes) -> None:
+    def __init__(self, me: str, own: Items, others: OtherNodes) -> None:
+        self._me = me
         self._own = own
         self._others = others
-        self._asking: SingleFlight[None, ItemList] = SingleFlight()
+        self._asking: SingleFlight[bool, tuple[ItemList, _ByNode]] = SingleFlight()
 
-    async def for_client(self, limit: int, expected: Sequence[str]) -> ItemList:
-        """The list for a client of this node. Concurrent calls share one.
+    async def for_client(
+        self, limit: int, expected: Sequence[str] | None, image: str | None = None, *, has_key: bool = False
+    ) -> ItemList:
+        """The list for a client of this node: all items, or those of an `image` with the nodes that have them.
 
-        Each of the `expected` members is either included or reported as missing, also if it cannot be asked.
+        With `expected`, it is that of the cluster, and concurrent calls share one. Each of these members is either
+        included or reported as missing, also if it cannot be asked.
         """
-        listed = await self._asking.ask(None, partial(self._ask_all, expected))
-        return listed.model_copy(update={"items": listed.items[:limit]})
+        if expected is None:
+            own = await self._own.for_client(limit if image is None else CLUSTER_ITEMS_MAX, has_key=has_key)
+            listed = ItemList(items=own.items, total=own.total, nodes=1, missing=[])
+            by_node: _ByNode = {self._me: own.items}
+        else:
+            listed, by_node = await self._asking.ask(has_key, partial(self._ask_all, expected, has_key=has_key))
+        if image is None:
+            return listed.model_copy(update={"items": listed.items[:limit]})
+        items = [one for one in listed.items if one.kind == "image" and is_image(image, one.name, one.id)]
+        holders = _holders(items[:limit], by_node)
+        return listed.model_copy(update={"items": items[:limit], "total": len(items), "holders": holders})
 
-    async def _ask_all(self, expected: Sequence[str]) -> ItemList:
+    async def _ask_all(self, expected: Sequence[str], *, has_key: bool) -> tuple[ItemList, _ByNode]:
         names = self._others.live()
-        request = ItemsRequest(consent=self._own.consent, limit=max(1, CLUSTER_ITEMS_MAX // (len(names) + 1)))
-        own = await self._own.for_client(CLUSTER_ITEMS_MAX)
-        lists = [own.items]
+        request = ItemsRequest(self._own.consent, max(1, CLUSTER_ITEMS_MAX // (len(names) + 1)), has_key)
+        own = await self._own.for_client(CLUSTER_ITEMS_MAX, has_key=has_key)
+        by_node = {self._me: own.items}
         parts = set(own.parts)
-        missing: dict[str, Reason] = dict.fromkeys([*expected, *names], "no_answer")
         answers, errors = await self._others.ask_all(names, ITEMS, request, CLUSTER_SECONDS)
-        missing.update({name: "older_version" for name, error in errors.items() if isinstance(error, UnknownToNode)})
+        missing = reasons_of([*expected, *names], answers, errors)
         for name, answer in answers.items():
-            lists.append(answer.items[: request.limit])
+            by_node[name] = answer.items[: request.limit]
             parts.update(answer.parts[: request.limit * PARTS_PER_ITEM])
-            if answer.total > len(lists[-1]):
+            if answer.total > len(by_node[name]):
                 missing[name] = "truncated"
-            else:
-                del missing[name]
-        items = await asyncio.to_thread(_merged, lists, parts)
-        reasons = [
-            MissingNodes(
-                reason=reason,
-                count=count,
-                names=sorted(name for name in missing if missing[name] == reason)[:MISSING_NAMES_MAX],
-            )
-            for reason, count in sorted(Counter(missing.values()).items())
-        ]
-        return ItemList(items=items, total=len(items), nodes=len(lists), missing=reasons)
+        items = await asyncio.to_thread(_merged, by_node.values(), parts)
+        return ItemList(items=items, total=len(items), nodes=len(by_node), missing=missing_nodes(missing)), by_node
+
+
+def reasons_of(
+    expected: Iterable[str], answers: Container[str], errors: Mapping[str, SourceError]
+) -> dict[str, Reason]:
+    """Why each of the expected nodes that has not answered is missing."""
+    return {
+        name: "older_version" if isinstance(errors.get(name), UnknownToNode) else "no_answer"
+        for name in expected
+        if name not in answers
+    }
+
+
+def missing_nodes(reasons: Mapping[str, Reason]) -> list[MissingNodes]:
+    """Group nodes by the reason for which a list lacks them."""
+    return [
+        MissingNodes(
+            reason=reason,
+            count=count,
+            names=sorted(name for name in reasons if reasons[name] == reason)[:MISSING_NAMES_MAX],
+        )
+        for reason, count in sorted(Counter(reasons.values()).items())
+    ]
+
+
+def _holders(items: Iterable[Item], by_node: _ByNode) -> list[Holders]:
+    holders = {item.id: Holders(id=item.id, complete=[], partial=[]) for item in items}
+    for node, held in sorted(by_node.items()):
+        for item in {item.id: item for item in held if item.id in holders}.values():
+            found = holders[item.id]
+            (found.complete if item.held_bytes == item.size_bytes else found.partial).append(node)
+    return list(holders.values())
 
 
 def _merged(lists: Iterable[Sequence[Item]], parts: Container[str]) -> list[Item]:

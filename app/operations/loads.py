@@ -19,13 +19,16 @@ from app.observability.copies import CONTENTS_REPORTED_MAX, Copies, Received, co
 from app.observability.metrics import Metrics, value_of
 from app.observability.savings import SavingsCounter
 from app.operations.items import CLUSTER_SECONDS
+from app.pulls.supplies import Supplies
 
 POLL_SECONDS = 2.0
 REQUESTS_PER_SECOND = 50
 """Maximum request rate to all nodes together; with more than a hundred, each is asked less often."""
 
 
-def load_of(cache: ChunkCache, metrics: Metrics, savings: SavingsCounter, copies: Copies | None = None) -> Load:
+def load_of(
+    cache: ChunkCache, metrics: Metrics, savings: SavingsCounter, supplies: Supplies, copies: Copies | None = None
+) -> Load:
     """Return the values of this node. For other nodes, `copies` adds what upstream has sent to it recently."""
     served = {f"served_{kind.value}": value_of(counter) for kind, counter in metrics.served.items()}
     received = {f"received_{kind.value}": value_of(counter) for kind, counter in metrics.received.items()}
@@ -36,9 +39,11 @@ def load_of(cache: ChunkCache, metrics: Metrics, savings: SavingsCounter, copies
         **received,
         uploaded=value_of(metrics.uploaded),
         from_upstream=tuple(copies.newest_first()[:CONTENTS_REPORTED_MAX]) if copies else (),
-        unpacked=savings.unpacked_bytes,
+        unpacked=supplies.prepared_bytes,
         selftest=savings.selftest_bytes,
         bypassed=value_of(metrics.bypassed),
+        repeated=supplies.repeated_bytes,
+        unused_prepared=supplies.unused_prepared_bytes,
     )
 
 
@@ -69,6 +74,7 @@ class Loads:
             unanswered=sorted(names.keys() - answers),
             served_bytes=sum(one.served for one in loads),
             delivered_bytes=delivered,
+            unused_prepared_bytes=sum(one.unused_prepared for one in loads),
             upstream_bytes=upstream,
             bypassed_bytes=sum(one.bypassed for one in loads),
             saved_share=1 - upstream / delivered if delivered else None,

@@ -38,6 +38,7 @@ class Core:
         names: HeldListener,
         tally: FetchCounter,
         from_upstream: Callable[[Content, ByteRange], None],
+        on_landed: Callable[[Content, Fill], None],
         threads: Threads,
         tasks: Tasks,
     ) -> None:
@@ -54,6 +55,7 @@ class Core:
         replaced = Replaced(cache.clock, self.resolver.expire, sources.announce_replaced)
 
         def on_committed(content: Content, fill: Fill) -> None:
+            on_landed(content, fill)
             proofs.follow(content, fill.entry)
             checks.received(content, fill.entry)
 

@@ -29,6 +29,7 @@ from app.fetching.flights import Flights
 from app.fetching.prefetch import Prefetcher
 from app.fetching.proofs import Proofs
 from app.fetching.scattered import CHUNKS_WITHOUT_PARTS, Scattered
+from app.fetching.waiting import Wait
 from app.reading.replaced import Replaced
 
 log = logging.getLogger(__name__)
@@ -89,6 +90,10 @@ class Reading:
     def activity(self) -> object:
         """A value that changes as long as this client has a reason to wait."""
         return self._reader.flights.activity(self.entry)
+
+    def waits_for(self) -> Wait | None:
+        """See `Flights.wait_of`."""
+        return self._reader.flights.wait_of(self.entry)
 
     def is_stalled(self, seconds: float) -> bool:
         """Whether the first chunk may never come, whatever progress the others make. See `Flights.is_stalled`."""

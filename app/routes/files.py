@@ -48,6 +48,7 @@ async def get_file(request: Request, *, authorization: str | None, **asked: Unpa
         found = await _find_for_overlaybd(node, location)
     else:
         found = await node.access.find(location)
+    node.pulls.read(found.content.stat.size)
     if found.content.stat.size == 0 and request.method == "GET" and "x-ms-range" in request.headers:
         raise RangeNotSatisfiable(0)  # Azure's SDKs recognise an empty blob by this.
     asked["range_"] = request.headers.get("x-ms-range", asked["range_"])

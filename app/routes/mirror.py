@@ -7,7 +7,7 @@ reports success only when it has the first bytes, and clients that can fall back
 
 import logging
 import time
-from contextlib import AbstractAsyncContextManager, nullcontext
+from contextlib import AbstractAsyncContextManager, AbstractContextManager, nullcontext
 from dataclasses import replace
 from functools import partial
 from urllib.parse import urlencode
@@ -34,6 +34,7 @@ from app.errors import (
     UpstreamUnavailable,
 )
 from app.observability.request import CORRELATION_ID
+from app.pulls.progress import Request as PullRequest
 from app.reading.library import Found
 from app.reading.manifests import FoundManifest
 from app.routes import reference as references
@@ -79,10 +80,13 @@ async def get_manifest(
     location = ManifestInRegistry(registry, repository, tag_or_digest(reference), authorization)
     staleness = _staleness(cache_control, air_gapped=node.settings.air_gapped)
     try:
-        async with _mirror_timeout(request, is_last_resort=staleness is Staleness.ALWAYS):
-            # Also for HEAD: containerd then pulls the digest from the response, so this node must have its manifest.
-            with node.logins.following(location, _turn(request)):
-                found = await node.access.find_manifest(location, staleness)
+        with _part_of_pull(request, location) as part:
+            async with _mirror_timeout(request, is_last_resort=staleness is Staleness.ALWAYS):
+                # Also for HEAD: containerd then pulls the digest from the response, so this node must have it.
+                with node.logins.following(location, _turn(request)):
+                    found = await node.access.find_manifest(location, staleness)
+            if part is not None:
+                part.found(found.digest)
     except PeerdError as error:
         is_unavailable = isinstance(error, UpstreamUnavailable | Unobtainable)
         if is_unavailable and prefer == "redirect" and not isinstance(location.reference, Digest):
@@ -144,9 +148,12 @@ async def get_blob(
     wanted = Digest.parse(digest)
     registry, repository = _image(request, name, ns or oci_namespace)
     location = BlobInRegistry(registry, repository, wanted, authorization)
-    async with _mirror_timeout(request):
-        with node.logins.following(location, _turn(request)):
-            found = await node.access.find(location)
+    with _part_of_pull(request, location) as part:
+        async with _mirror_timeout(request):
+            with node.logins.following(location, _turn(request)):
+                found = await node.access.find(location)
+        if part is not None:
+            part.found(wanted)
     headers = _headers(location.registry, wanted) | {"Accept-Ranges": "bytes"}
     if clients.is_ollama(request.scope["headers"]):
         # Ollama reads no blob from this response, only ranges from its `Location`, even if it is not a redirect.
@@ -168,8 +175,9 @@ async def get_blob(
         node.own_pulls.requested(location, found.entry)
     content = FoundContent(found, headers, _BLOB_TYPE, "blob", node.access, node.transfers, node.mirror_timeout)
     if is_pull:
-        content = replace(content, on_sent=partial(node.health.bypasses.supplies.add, wanted))
+        content = replace(content, observer=partial(node.pulls.sending, location, size))
     else:
+        node.pulls.read(size)
         node.shortcut.remember(request, content)
     requested = parse_range(range_) if conditions.if_range_holds(if_range, etag, None) else None
     return await content.respond(requested, request.scope, time.monotonic() - began)
@@ -269,6 +277,16 @@ def _turn(request: Request) -> Turn | None:
     if request.method != "HEAD" or not clients.is_containerd(headers) or "cache-control" not in request.headers:
         return None
     return Turn.FIRST if clients.asks_registry_next(headers) else Turn.SECOND
+
+
+def _part_of_pull(
+    request: Request, location: ManifestInRegistry | BlobInRegistry
+) -> AbstractContextManager[PullRequest | None]:
+    """Count a block for the pull that a request belongs to, if containerd has sent it."""
+    if not clients.is_containerd(request.scope["headers"]):
+        return nullcontext()
+    resolves = request.method == "HEAD" and isinstance(location, ManifestInRegistry)
+    return node_of(request).pulls.request(location, resolves=resolves)
 
 
 def _mirror_timeout(request: Request, *, is_last_resort: bool = False) -> AbstractAsyncContextManager[None]:

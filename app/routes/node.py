@@ -23,6 +23,7 @@ from app.observability.savings import SavingsCounter
 from app.observability.transfers import Transfers
 from app.operations.build import Operations
 from app.preparing.own_pulls import OwnPulls
+from app.pulls.watch import Pulls
 from app.routes.responses.detours import Detours
 from app.routes.responses.mirror_timeout import MirrorTimeout
 from app.routes.responses.shortcut import Shortcut
@@ -49,6 +50,7 @@ class Node:
     operations: Operations
     goals: Overview
     own_pulls: OwnPulls
+    pulls: Pulls
     health: Health
     savings: SavingsCounter
     copies: Copies

@@ -5,6 +5,7 @@ import json
 import time
 from collections import Counter
 from collections.abc import AsyncIterator
+from contextlib import suppress
 from datetime import UTC, datetime
 from itertools import islice
 
@@ -17,6 +18,7 @@ from app import __version__
 from app.api import models
 from app.cache.entry import Entry
 from app.calls.documents import Load
+from app.content.key_proof import proves_key
 from app.content.reference import Selection, parse_reference
 from app.errors import TooManyJobs
 from app.observability.copies import images_in
@@ -72,6 +74,7 @@ def _refresh_gauges(node: Node) -> None:
     load = _own_load(node)
     _raise_to(metrics.delivered, load.delivered)
     _raise_to(metrics.upstream_sent, load.upstream)
+    metrics.prepared_unused.set(load.unused_prepared)
     metrics.tasks.set(len(asyncio.all_tasks()))
     if node.certificates is not None:
         node.certificates.refresh()
@@ -199,15 +202,39 @@ async def get_findings(request: Request) -> models.Report:
     return await node_of(request).health.of_cluster()
 
 
-async def list_items(request: Request, *, all_nodes: bool, limit: int) -> models.ItemList:
+async def list_items(
+    request: Request, *, all_nodes: bool, image: str | None, x_peerd_key_proof: str | None, limit: int
+) -> models.ItemList:
     """The images, files and models of this node, or of all nodes."""
     node = node_of(request)
-    if not all_nodes or node.gossip is None:
-        own = await node.operations.items.for_client(limit)
-        return models.ItemList(items=own.items, total=own.total, nodes=1, missing=[])
-    _, *others = node.health.members()
-    expected = [member.name for member, state in others if state is not MemberState.LEFT]
-    return await node.operations.cluster_items.for_client(limit, expected)
+    has_key = await _has_key(node, x_peerd_key_proof)
+    expected = _other_members(node) if all_nodes else None
+    return await node.operations.item_lists.for_client(limit, expected, image, has_key=has_key)
+
+
+async def list_pulls(
+    request: Request, *, all_nodes: bool, image: str | None, x_peerd_key_proof: str | None, limit: int
+) -> models.PullList:
+    """The pulls of this node, or of all nodes."""
+    node = node_of(request)
+    has_key = await _has_key(node, x_peerd_key_proof)
+    expected = _other_members(node) if all_nodes else None
+    return await node.operations.pull_lists.for_client(limit, expected, image, has_key=has_key)
+
+
+def _other_members(node: Node) -> list[str] | None:
+    """Those that a list of the cluster includes, or names as missing; None if the node runs alone."""
+    if node.gossip is None:
+        return None
+    return [member.name for member, state in node.health.members()[1:] if state is not MemberState.LEFT]
+
+
+async def _has_key(node: Node, proof: str | None) -> bool:
+    """Whether the client can read this node's key, and so may see private names."""
+    if proof is not None and (files := node.settings.tls) is not None:
+        with suppress(OSError):
+            return proves_key(proof, await asyncio.to_thread(files.key.read_bytes), time.time())
+    return False
 
 
 async def list_goals(request: Request, *, reference: str | None) -> models.GoalList:
@@ -341,7 +368,7 @@ async def purge_content(request: Request, *, key: str, all_nodes: bool) -> model
 
 
 def _own_load(node: Node) -> Load:
-    return load_of(node.cache, node.metrics, node.savings)
+    return load_of(node.cache, node.metrics, node.savings, node.pulls.supplies)
 
 
 def _member_load_of(load: Load) -> models.MemberLoad:
@@ -357,7 +384,14 @@ def _member_load_of(load: Load) -> models.MemberLoad:
         ),
         received=models.ReceivedBytes(peer=load.received_peer, upstream=load.received_upstream),
         uploaded=load.uploaded,
-        balance=models.Balance(delivered=load.delivered, upstream=load.upstream, bypassed=load.bypassed),
+        balance=models.Balance(
+            delivered=load.delivered,
+            repeated=load.repeated,
+            prepared=load.unpacked,
+            unused_prepared=load.unused_prepared,
+            upstream=load.upstream,
+            bypassed=load.bypassed,
+        ),
     )
 
 

@@ -77,6 +77,15 @@ def load_http_addr(config: str | None, environ: Mapping[str, str]) -> Address:
         raise SettingsError(f"--http-addr: {given.value!r} ({given.place}) {error}") from None
 
 
+def load_tls_key(config: str | None, environ: Mapping[str, str]) -> bytes | None:
+    """The bytes of `--tls-key`, for commands that call a node; None if they may not read it. Raises SettingsError."""
+    given = _given({"config": config}, environ).get("tls_key")
+    try:
+        return None if given is None else Path(str(given.value)).read_bytes()
+    except OSError:
+        return None
+
+
 def option_of(name: str) -> str:
     """The option of a field: `--cache-size` for `cache_size`."""
     return f"--{name.replace('_', '-')}"

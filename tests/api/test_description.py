@@ -44,6 +44,7 @@ ROUTES = {
     "/api/v1/savings": {"get"},
     "/api/v1/findings": {"get"},
     "/api/v1/items": {"get"},
+    "/api/v1/pulls": {"get"},
     "/api/v1/goals": {"get"},
     "/api/v1/contents": {"get"},
     "/api/v1/contents/{key}": {"delete"},

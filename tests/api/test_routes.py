@@ -70,7 +70,16 @@ READS = [
     ("/api/v1/savings", "operations.get_savings", {}),
     ("/api/v1/contents", "operations.list_contents", {"limit": 100, "after": None}),
     ("/api/v1/contents?limit=7&after=url:ff", "operations.list_contents", {"limit": 7, "after": "url:ff"}),
-    ("/api/v1/items", "operations.list_items", {"all_nodes": False, "limit": 1000}),
+    (
+        "/api/v1/items",
+        "operations.list_items",
+        {"all_nodes": False, "image": None, "x_peerd_key_proof": None, "limit": 1000},
+    ),
+    (
+        "/api/v1/pulls?image=app",
+        "operations.list_pulls",
+        {"all_nodes": False, "image": "app", "x_peerd_key_proof": None, "limit": 100},
+    ),
     ("/api/v1/goals?reference=app:1", "operations.list_goals", {"reference": "app:1"}),
     ("/api/v1/transfers", "operations.list_transfers", {}),
     ("/api/v1/history", "operations.get_history", {}),

@@ -11,7 +11,7 @@ import httpx
 import pytest
 from starlette.routing import Route, Router
 
-from app.api.models import Addition, Finding, Item
+from app.api.models import Addition, Finding, Item, Pull
 from app.calls import documents, table
 from app.calls.delegate import NameDelegate, NameRoutes
 from app.calls.documents import Document, NameQuestion
@@ -50,6 +50,20 @@ FINDING = Finding(
     addition=Addition(option="hosts", value="reg.test"),
     nodes=["node-1"],
 )
+PULL = {
+    "node": "node-1",
+    "image": "reg.test/app:v1",
+    "registry": "reg.test",
+    "digest": "digest",
+    "state": "complete",
+    "error": "error",
+    "before_peerd": False,
+    "started_at": "2026-01-02T00:00:00Z",
+    "seconds": 2.5,
+    "last_byte_seconds": 1.5,
+    "bytes": {"present": 1, "prepared": 2, "cache": 3, "peer": 4, "upstream": 5, "bypassed": 6, "lazy": 7},
+    "waited_for": {"kind": "peer", "name": "node-2", "seconds": 0.5},
+}
 GOAL = documents.GoalReport(
     id="id",
     reason="kept",
@@ -142,6 +156,12 @@ DOCUMENTS: list[tuple[Document, dict[str, Any]]] = [
     ),
     (documents.JobId("1"), {"id": "1"}),
     (documents.ItemsRequest("auto", 5), {"consent": "auto", "limit": 5}),
+    (documents.ItemsRequest("auto", 5, has_key=True), {"consent": "auto", "limit": 5, "has_key": True}),
+    (
+        documents.PullsRequest("auto", 5, "app", has_key=True),
+        {"consent": "auto", "limit": 5, "image": "app", "has_key": True},
+    ),
+    (documents.NodePulls([Pull.model_validate(PULL)], 1.5), {"pulls": [PULL], "uptime_seconds": 1.5}),
     (
         documents.NodeItems([ITEM], total=2, parts=["end"]),
         {
@@ -214,6 +234,7 @@ def test_methods_and_paths() -> None:
         "LOAD": "GET /load Document Load",
         "HEALTH": "POST /health Document NodeHealth",
         "ITEMS": "POST /items ItemsRequest NodeItems",
+        "PULLS": "POST /pulls PullsRequest NodePulls",
         "GOALS": "POST /goals GoalQuestion GoalReports",
         "PULLING": "POST /pulling PulledImage Document",
         "PULLED": "POST /pulled PulledImage Document",
@@ -241,6 +262,11 @@ def test_document(document: Document, fields: dict[str, Any]) -> None:
 def test_every_document_is_pinned() -> None:
     used = {kind for call in CALLS.values() for kind in (call.request, call.response)}
     assert used - {Document} == {type(document) for document, _ in DOCUMENTS}
+
+
+def test_fields_that_load_has_got_later() -> None:
+    fields = json.loads(documents.Load(*range(9), repeated=1, unused_prepared=2).to_json())
+    assert (fields["repeated"], fields["unused_prepared"]) == (1, 2)
 
 
 def test_values_of_fields() -> None:

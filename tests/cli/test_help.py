@@ -74,4 +74,4 @@ def test_shell_completion_lists_matching_commands(monkeypatch: pytest.MonkeyPatc
     monkeypatch.setenv("_PEERD_COMPLETE", "bash_complete")
     monkeypatch.setenv("COMP_WORDS", "peerd pu")
     monkeypatch.setenv("COMP_CWORD", "1")
-    assert set(peerd().stdout.split()) == {"plain,pull", "plain,purge"}
+    assert set(peerd().stdout.split()) == {"plain,pull", "plain,pulls", "plain,purge"}

@@ -7,12 +7,11 @@ from pathlib import Path
 import pytest
 
 from app.consent.logins import Logins, Turn
-from app.containerd.store.pulls import Pull, PulledLayer
-from app.content.digest import Digest
 from app.content.location import ManifestInRegistry
 from app.doctor import causes
 from app.doctor.mirroring import check_logins, observe_mirroring
 from app.errors import UpstreamRefused
+from app.pulls.record import Bytes, Pull
 from app.settings.loading import load_settings
 from tests.consent.in_process import local_node
 from tests.consent.pulls import gets, image
@@ -58,8 +57,9 @@ def test_bypass_is_blamed_on_the_login_only_if_it_is_missing_or_refused(world: W
                 node.ask(manifest, method="HEAD", headers={"User-Agent": "containerd/v2.2.0", **headers}).status
                 == status
             )
-            layer = PulledLayer(Digest.of(repr(headers).encode()), 1, is_stored=True)
-            node.health.bypasses.pulled(Pull("reg.test", time.time(), (layer,)))
+            node.health.bypasses.pulled(
+                Pull(image="", registry="reg.test", began_at=time.time(), bytes=Bytes(bypassed=1))
+            )
             return any(causes.REFUSED.why in one.seen for one in node.health.bypasses.findings().values())
 
         assert is_blamed(401)

@@ -5,6 +5,8 @@ import shutil
 import signal
 import subprocess
 import tempfile
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
@@ -121,6 +123,16 @@ class Containerd:
             self._process.send_signal(with_signal)
             self._process.wait(20)
             self._process = None
+
+    @contextmanager
+    def paused(self) -> Iterator[None]:
+        """Let containerd do nothing within this block."""
+        assert self._process is not None
+        self._process.send_signal(signal.SIGSTOP)
+        try:
+            yield
+        finally:
+            self._process.send_signal(signal.SIGCONT)
 
     def close(self) -> None:
         self.stop(signal.SIGKILL)

@@ -4,10 +4,10 @@ import re
 from dataclasses import replace
 
 from app.containerd.store.inventory import HeldBlob, Image, ShareRule, SnapshotName
-from app.containerd.store.pulls import Listing, PullFinder, Snapshot
+from app.containerd.store.pulls import Listing, PullFinder, Snapshot, StoredImage
 from app.content.digest import Digest
 from app.content.manifest_document import BlobDescriptor
-from tests.support.oci import LAYER, MANIFEST
+from tests.support.oci import INDEX, LAYER, MANIFEST
 
 START, PULLED = 100.0, 200.0
 
@@ -19,6 +19,7 @@ class Store:
         self.root = BlobDescriptor(MANIFEST, Digest.of(b"manifest"), 9)
         self.children = tuple(BlobDescriptor(LAYER, Digest.of(bytes(size)), size) for size in range(len(blobs) + 1))
         self.images = [Image("r.test/app:1", self.root, at)]
+        self.documents: dict[Digest, tuple[BlobDescriptor, ...]] = {}
         self.snapshots = snapshots or []
         top = SnapshotName("overlayfs", str(len(blobs) - 1)) if snapshots else None
         self.held = {
@@ -29,18 +30,22 @@ class Store:
             if created_at is not None:
                 self.held[layer.digest] = HeldBlob(layer.size, created_at=created_at)
 
-    async def children_of(self, _manifest: BlobDescriptor) -> tuple[BlobDescriptor, ...]:
-        return self.children
+    async def children_of(self, manifest: BlobDescriptor) -> tuple[BlobDescriptor, ...]:
+        return self.documents.get(manifest.digest, self.children)
 
     async def snapshot(self, name: SnapshotName) -> Snapshot:
         place = int(name.key)
         return Snapshot(SnapshotName("overlayfs", str(place - 1)) if place else None, self.snapshots[place])
 
-    async def stored(self, finder: PullFinder | None = None) -> list[tuple[str, int]]:
-        """The registry and size of each layer that new pulls have stored."""
+    async def found(self, finder: PullFinder | None = None) -> list[StoredImage]:
         finder = finder or PullFinder(ShareRule(frozenset({"other.test"})), START)
-        pulls = await finder.new_pulls(Listing(self.images, self.held, self.children_of, self.snapshot))
-        return sorted((pull.registry, layer.size) for pull in pulls for layer in pull.layers if layer.is_stored)
+        return await finder.stored_images(Listing(self.images, self.held, self.children_of, self.snapshot))
+
+    async def stored(self, finder: PullFinder | None = None) -> list[tuple[str, int]]:
+        """The registry and size of each layer that pulls of new images have stored."""
+        images = [one for one in await self.found(finder) if one.is_new and not one.is_excluded]
+        layers = ((one.names[0].text, layer) for one in images for layer in one.layers)
+        return sorted((name.partition("/")[0], layer.size) for name, layer in layers if layer.stored_at)
 
 
 async def test_layers_older_than_the_manifest_were_there_or_built() -> None:
@@ -52,11 +57,39 @@ async def test_snapshots_stand_for_discarded_layers() -> None:
     assert await store.stored() == [("r.test", 2), ("r.test", 3)]
 
 
-async def test_lazy_layers_are_not_stored() -> None:
-    assert await Store([None, None]).stored() == []
+async def test_snapshotter_that_may_get_layers_by_itself_is_named() -> None:
+    for snapshotter, named in (("overlayfs", None), ("unheard-of", "unheard-of")):
+        store = Store([None], snapshots=[PULLED + 1])
+        store.held[store.children[0].digest] = HeldBlob(0, snapshot=SnapshotName(snapshotter, "0"))
+        ((layer,),) = (one.layers for one in await store.found())
+        assert (layer.stored_at, layer.snapshotter) == (PULLED + 1, named)
 
 
-async def test_pull_that_began_before_the_start_does_not_count() -> None:
+async def test_layers_of_other_platforms_are_left_out() -> None:
+    store = Store([PULLED + 1])
+    index = BlobDescriptor(INDEX, Digest.of(b"index"), 5)
+    other = BlobDescriptor(MANIFEST, Digest.of(b"other"), 5)
+    foreign = [BlobDescriptor(LAYER, Digest.of(name), 7) for name in (b"configuration", b"layer")]
+    store.documents = {index.digest: (store.root, other), other.digest: (*foreign, store.children[1])}
+    store.held |= {one.digest: HeldBlob(5, is_pulled=True, created_at=PULLED) for one in (index, other)}
+    store.images = [Image("r.test/app:1", index, PULLED + 2)]
+    assert [layer.size for one in await store.found() for layer in one.layers] == [1]
+
+
+async def test_pull_of_an_imported_image_has_stored_no_layer() -> None:
+    """An import stores blobs in any order, and the pull gives them the registry's label."""
+    finder, store = PullFinder(ShareRule(), START), Store([PULLED + 1])
+    pulled = store.held[store.root.digest]
+    store.held[store.root.digest] = replace(pulled, is_pulled=False)
+    store.images = [replace(store.images[0], updated_at=PULLED + 2)]
+    assert await store.stored(finder) == []
+    store.held[store.root.digest] = pulled
+    store.images = [replace(store.images[0], updated_at=PULLED + 60)]
+    (image,) = await store.found(finder)
+    assert (image.is_new, [layer.stored_at for layer in image.layers]) == (False, [None])
+
+
+async def test_pull_that_ended_before_the_start_does_not_count() -> None:
     assert await Store([START + 1], at=START - 1).stored() == []
 
 

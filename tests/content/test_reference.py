@@ -3,7 +3,7 @@
 import pytest
 
 from app.content.digest import Digest
-from app.content.reference import FileReference, ImageReference, parse_reference
+from app.content.reference import FileReference, ImageReference, is_image, parse_reference
 from app.errors import BadRequest
 from app.routes.reference import image
 
@@ -99,3 +99,20 @@ def test_text_of_a_reference_names_the_same_image(typed: str) -> None:
 def test_only_an_image_may_follow_the_prefix_of_skopeo() -> None:
     with pytest.raises(BadRequest):
         parse_reference("docker://https://files.test/a")
+
+
+@pytest.mark.parametrize(
+    ("wanted", "name", "is_meant"),
+    [
+        ("alpine", "docker.io/library/alpine:3", True),
+        ("alpine:4", "docker.io/library/alpine:3", False),
+        ("R.test/app:1", "r.test/app:1", True),
+        ("r.test/app", "r.test/app-two:1", False),
+        ("r.test/app@sha256:ab", "r.test/app:1", True),
+        ("r.test/app@sha256:ab", None, False),
+        ("sha256:ab", None, True),
+        ("sha256:ac", "r.test/app:1", False),
+    ],
+)
+def test_image_that_a_user_means(wanted: str, name: str | None, *, is_meant: bool) -> None:
+    assert is_image(wanted, name, "sha256:abcd") is is_meant

@@ -1,9 +1,9 @@
-"""Which bytes count as bypassed, which cause they get, and when their finding ends."""
+"""Which pulls count as bypasses, which cause they get, and when their finding ends."""
+
+from typing import Any
 
 import pytest
 
-from app.containerd.store.pulls import Pull, PulledLayer
-from app.content.digest import Digest
 from app.doctor import causes
 from app.doctor.bypasses import Bypasses
 from app.doctor.finding import Addition
@@ -16,9 +16,9 @@ from app.errors import (
     UpstreamUnresolved,
     UpstreamUntrusted,
 )
+from app.pulls.record import Bytes, Pull
 from app.settings import MirroredRegistry
 
-LAYER = PulledLayer(Digest.of(b"layer"), 100, is_stored=True)
 CONFIGURATION = causes.Cause("config_path: not set", "set it", seconds=causes.LASTING_SECONDS)
 
 
@@ -29,41 +29,37 @@ class Node:
         mirrored = [MirroredRegistry.parse(one) for one in hosts.split()]
         self.bypasses = Bypasses(mirrored, lambda *counted: self.counted.append(counted), lambda: self.now)
 
-    def pull(self, registry: str = "r.test", *, supplied: int = 0, layer: PulledLayer = LAYER) -> None:
-        """A pull of ten seconds, after a pause."""
+    def pull(self, registry: str = "r.test", *, supplied: int = 0, **fields: Any) -> None:
+        """A pull of 100 bytes in ten seconds, after a pause."""
         self.now += 20
-        if supplied:
-            self.bypasses.supplies.add(layer.digest, supplied)
-        self.bypasses.pulled(Pull(registry, self.now - 10, (layer,)))
+        fields = {"bytes": Bytes(peer=supplied, bypassed=100 - supplied)} | fields
+        self.bypasses.pulled(Pull(image=f"{registry}/app:1", registry=registry, began_at=self.now - 10, **fields))
 
     def lines(self) -> str:
         return "\n".join(one.line for one in self.bypasses.findings().values())
 
 
 @pytest.mark.parametrize(
-    ("supplied", "counted"), [(0, [("r.test", 100)]), (30, [("r.test", 70)]), (100, []), (150, [])]
+    ("fields", "counted"),
+    [
+        ({"supplied": 30}, [("r.test", 70)]),
+        ({"supplied": 100}, []),
+        ({"is_before_peerd": True}, []),
+        ({"is_excluded": True}, []),
+    ],
 )
-def test_bytes_that_were_not_supplied_are_counted(supplied: int, counted: list[tuple[str, int]]) -> None:
+def test_bypassed_bytes_of_a_record_are_counted(fields: dict[str, Any], counted: list[tuple[str, int]]) -> None:
     node = Node()
-    node.pull(supplied=supplied)
+    node.pull(**fields)
     assert node.counted == counted
 
 
-@pytest.mark.parametrize("is_stored", [True, False], ids=["pulled", "prepared"])
-def test_supplied_layer_does_not_excuse_its_next_download(is_stored: bool) -> None:
+def test_snapshotter_explains_a_bypass_until_it_reads_through_the_node() -> None:
     node = Node()
-    node.pull(supplied=100, layer=PulledLayer(LAYER.digest, 100, is_stored))
-    node.pull()
-    assert node.counted == [("r.test", 100)]
-
-
-@pytest.mark.parametrize(("supplied", "counted"), [(0, [("r.test", 100)]), (100, [])])
-def test_overlapping_pulls_download_a_common_layer_once(supplied: int, counted: list[tuple[str, int]]) -> None:
-    node = Node()
-    node.pull(supplied=supplied)
-    node.bypasses.pulled(Pull("r.test", node.now - 1, (LAYER,)))
-    node.bypasses.pulled(Pull("r.test", node.now + 1, (PulledLayer(LAYER.digest, 100, True, is_discarded=True),)))
-    assert node.counted == counted
+    node.pull(snapshotter="soci")
+    assert "the snapshotter soci" in node.lines()
+    node.pull(snapshotter="soci", bytes=Bytes(lazy=100))
+    assert node.lines() == ""
 
 
 @pytest.mark.parametrize(
@@ -143,7 +139,7 @@ def test_finding_ends_with_a_pull_through_the_node() -> None:
     node = Node()
     node.pull()
     node.bypasses.explain({"r.test": CONFIGURATION})
-    node.pull(layer=PulledLayer(LAYER.digest, 100, is_stored=False))
+    node.pull(bytes=Bytes(present=100))
     assert "config_path" in node.lines(), "a pull without a download shows nothing"
     node.pull(supplied=100)
     assert node.lines() == ""

@@ -13,14 +13,13 @@ import pytest
 from app.cache.room import Disk, Room
 from app.calls.documents import NodeHealth
 from app.calls.nodes import UnknownToNode
-from app.containerd.store.pulls import Pull, PulledLayer
-from app.content.digest import Digest
 from app.doctor import causes, cluster, health
 from app.doctor.finding import warning
 from app.doctor.health import Health
 from app.doctor.lookups import WatchedDns
 from app.errors import Unobtainable, UpstreamUnresolved, UpstreamUntrusted
 from app.observability.metrics import FINDING_KINDS, Metrics
+from app.pulls.record import Bytes, Pull
 from app.settings import load_settings
 from app.swarm.client.peer_client import NotConnected
 from app.upstream.policy.url import Address
@@ -123,7 +122,7 @@ async def test_finding_about_dns_ends_when_its_name_has_an_address(
 
 def cause_of_bypass(node: Health, error: Unobtainable) -> str:
     node.declined("r.test", error)
-    node.bypasses.pulled(Pull("r.test", time.time(), (PulledLayer(Digest.of(b""), 1, is_stored=True),)))
+    node.pulled(Pull(image="r.test/app:1", registry="r.test", began_at=time.time(), bytes=Bytes(bypassed=1)))
     return node.bypasses.findings()["r.test"].seen
 
 

@@ -59,6 +59,7 @@ def test_reused_values_keep_their_meaning(tmp_path: Path) -> None:
     # An empty list of kept content is always mounted, so that the first entry needs no restart.
     added = {"PEERD_KEEP_FILE": "/run/peerd/keep/keep.yaml"}
     added |= {"HELM_RELEASE_NAME": "peerd", "HELM_RELEASE_NAMESPACE": "default", "HELM_VALUES_PATH": "peerd"}
+    added["POD_IMAGE"] = peerd_of(after)["spec"]["template"]["spec"]["containers"][0]["image"]
     assert environment(after) == environment(before) | added
     assert peerd_of(after)["spec"]["updateStrategy"] == peerd_of(before)["spec"]["updateStrategy"]
     assert sorted(one["kind"] for one in after) == sorted(["ConfigMap", *(one["kind"] for one in before)])

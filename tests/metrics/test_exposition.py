@@ -11,7 +11,7 @@ from prometheus_client.parser import text_string_to_metric_families as text_form
 
 from app.calls.documents import GoalReason, GoalState
 from app.consent.copies import Audience
-from app.observability.metrics import FILTER_REFUSALS, FINDING_KINDS, MIRROR_FAULTS, UPSTREAM_REFUSALS
+from app.observability.metrics import FILTER_REFUSALS, FINDING_KINDS, MIRROR_FAULTS, PULL_SOURCES, UPSTREAM_REFUSALS
 from tests.conftest import Cluster
 from tests.metrics.prometheus import ROOT, promtool
 from tests.support import made
@@ -33,6 +33,7 @@ PROMISED: dict[str, tuple[str, dict[str, set[str] | None]]] = {
     "peerd_peer_discovery_duration_seconds": ("histogram", {"self": {"node-1", "node-2"}}),
     "peerd_peer_response_speed_mib_per_second": ("histogram", {"self": {"node-1", "node-2"}, "op": {"pread"}}),
     "peerd_upstream_response_speed_mib_per_second": ("histogram", {"self": {"node-1", "node-2"}, "op": {"pread"}}),
+    "peerd_pull_duration_seconds": ("histogram", {"source": set(PULL_SOURCES)}),
     "peerd_served_bytes": ("counter", {"source": SOURCES}),
     "peerd_received_bytes": ("counter", {"source": {"peer", "upstream"}}),
     "peerd_delivered_bytes": ("counter", {}),
@@ -67,6 +68,7 @@ PROMISED: dict[str, tuple[str, dict[str, set[str] | None]]] = {
     "peerd_certificate_lifetime_seconds": ("gauge", {}),
     "peerd_goals": ("gauge", {"reason": set(get_args(GoalReason)), "state": set(get_args(GoalState))}),
     "peerd_kept_ready": ("gauge", {"audience": set(Audience)}),
+    "peerd_prepared_unused_bytes": ("gauge", {}),
     "peerd_kept_bytes": ("gauge", {}),
     "peerd_kept_missing_copies": ("gauge", {}),
     "peerd_kept_only_in_cluster": ("gauge", {}),

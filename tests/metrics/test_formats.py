@@ -7,6 +7,7 @@ from starlette.requests import Request
 
 from app.cache.room import Disk, Room
 from app.observability.metrics import Metrics
+from app.pulls.supplies import Supplies
 from app.routes.operations import get_metrics
 
 
@@ -20,7 +21,8 @@ async def test_unknown_version_is_answered_in_the_oldest_text_format(accept: str
         gossip=None,
         goals=SimpleNamespace(refresh=lambda _metrics: None),
         health=SimpleNamespace(by_kind=dict, members=list),
-        savings=SimpleNamespace(unpacked_bytes=0, selftest_bytes=0),
+        savings=SimpleNamespace(selftest_bytes=0),
+        pulls=SimpleNamespace(supplies=Supplies()),
     )
     request = Request({"type": "http", "app": SimpleNamespace(state=SimpleNamespace(node=node))})
     response = await get_metrics(request, accept=accept)

@@ -18,7 +18,7 @@ from app.errors import SourceUnavailable
 from app.observability import labels as labels_module
 from app.observability.formats import Label
 from app.observability.labels import NAME_LENGTH_MAX, Labels
-from app.operations.items import CLUSTER_ITEMS_MAX, ClusterItems, Items
+from app.operations.items import CLUSTER_ITEMS_MAX, ItemLists, Items
 from tests.operations.other_nodes import FakeOtherNodes
 from tests.support.virtual_time import in_virtual_time
 
@@ -111,7 +111,7 @@ def item(name: str | None, held: int = 10) -> Item:
 class Own:
     consent = "auto"
 
-    async def for_client(self, _limit: int) -> NodeItems:
+    async def for_client(self, _limit: int, **_: bool) -> NodeItems:
         return listed(item("r/a:1"), item("r/a:latest"))
 
 
@@ -147,7 +147,7 @@ async def test_thousand_nodes(monkeypatch: pytest.MonkeyPatch) -> None:
 
     monkeypatch.setattr(asyncio, "to_thread", without_thread)
     others = Thousand()
-    cluster = ClusterItems(cast("Items", Own()), others)
+    cluster = ItemLists("me", cast("Items", Own()), others)
     found, same = await asyncio.gather(*(cluster.for_client(10, ["failed"]) for _ in range(2)))
     assert found == same
     assert [(one.name, one.nodes, one.complete_nodes, one.held_bytes) for one in found.items] == [
@@ -168,7 +168,7 @@ async def test_node_with_only_some_files_of_a_model_is_not_complete() -> None:
         return listed(item("hf://o/m@c").model_copy(update={"kind": "model", "size_bytes": size, "held_bytes": size}))
 
     class WithWeights(Own):
-        async def for_client(self, _limit: int) -> NodeItems:
+        async def for_client(self, _limit: int, **_: bool) -> NodeItems:
             return model(1000)
 
     class WithConfiguration(FakeOtherNodes):
@@ -178,5 +178,5 @@ async def test_node_with_only_some_files_of_a_model_is_not_complete() -> None:
         async def items(self, _name: str, _request: ItemsRequest) -> NodeItems:
             return model(10)
 
-    found = await ClusterItems(cast("Items", WithWeights()), WithConfiguration()).for_client(10, [])
+    found = await ItemLists("me", cast("Items", WithWeights()), WithConfiguration()).for_client(10, [])
     assert [(one.size_bytes, one.nodes, one.complete_nodes) for one in found.items] == [(1000, 2, 1)]

@@ -135,6 +135,8 @@ def test_a_pull_finds_the_image_unpacked_but_still_needs_its_secret(fleet: Fleet
             pull_image(containerd.socket, name)
 
         served = sum(machine.served().values())
+        node.wait_for_metric("peerd_prepared_unused_bytes", new_bytes)
+        assert node.metric("peerd_delivered_bytes_total") == served, "only a pull saves something"
         pull(machine, name)
         assert sum(machine.served().values()) - served < 10_000
         # The end is that of a pull without peerd.
@@ -143,6 +145,8 @@ def test_a_pull_finds_the_image_unpacked_but_still_needs_its_secret(fleet: Fleet
         node.program.wait_until(lambda c=containerd, left=left: c.blobs() & new_layers == left, "with these layers")
         assert containerd.ctr("snapshots", "ls").stdout.count("Committed") == 3
         node.wait_for_metric("peerd_delivered_bytes_total", sum(machine.served().values()) + new_bytes)
+        assert node.metric("peerd_prepared_unused_bytes") == 0
+        assert node.metric("peerd_pull_duration_seconds_count", source="prepared") == 1
     assert [machine.node.metric("peerd_bypassed_bytes_total") for machine in fleet.machines] == [0] * 5
     savings = json.loads(first.node.ask("/api/v1/savings").body)
     assert savings["saved_share"] == pytest.approx(4 / 5, abs=0.01)

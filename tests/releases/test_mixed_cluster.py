@@ -1,5 +1,6 @@
 """A node of a release and one of this tree share content and consent, as during a rolling upgrade."""
 
+import json
 from itertools import permutations
 from pathlib import Path
 
@@ -34,6 +35,9 @@ def test_each_node_gets_a_file_from_the_other(tmp_path: Path, origin: Origin, re
             wait_until_shared(nodes)
             assert second.ask(target).body == data
             assert sum(sent) / len(data) == pytest.approx(1, abs=0.1), f"first at {first.name}"
+        old, new = nodes
+        pulls = json.loads(new.ask("/api/v1/pulls?all_nodes=true").body)
+        assert pulls["missing"] == [{"reason": "older_version", "count": 1, "names": [old.name]}]
 
 
 @pytest.mark.parametrize("release", since("0.2.0"), ids=str)

@@ -15,6 +15,7 @@ from app.api.models import (
     MemberList,
     Preheat,
     PreheatRequest,
+    PullList,
     Purge,
     Report,
     SampleList,
@@ -78,11 +79,32 @@ async def get_findings(request: Request) -> Report | Response:
 
 @router.api_route("/api/v1/items", methods=["GET", "HEAD"], response_model=ItemList)
 async def list_items(
-    request: Request, all_nodes: bool = False, limit: Annotated[int, Query(ge=1, le=10000)] = 1000
+    request: Request,
+    all_nodes: bool = False,
+    image: Annotated[str | None, Query(min_length=1, max_length=1000)] = None,
+    x_peerd_key_proof: Annotated[str | None, Header()] = None,
+    limit: Annotated[int, Query(ge=1, le=10000)] = 1000,
 ) -> ItemList | Response:
     """List images, files and models by name."""
     require_exact_path(request)
-    return await operations.list_items(request, all_nodes=all_nodes, limit=limit)
+    return await operations.list_items(
+        request, all_nodes=all_nodes, image=image, x_peerd_key_proof=x_peerd_key_proof, limit=limit
+    )
+
+
+@router.api_route("/api/v1/pulls", methods=["GET", "HEAD"], response_model=PullList)
+async def list_pulls(
+    request: Request,
+    all_nodes: bool = False,
+    image: Annotated[str | None, Query(min_length=1, max_length=1000)] = None,
+    x_peerd_key_proof: Annotated[str | None, Header()] = None,
+    limit: Annotated[int, Query(ge=1, le=10000)] = 100,
+) -> PullList | Response:
+    """List containerd's pulls."""
+    require_exact_path(request)
+    return await operations.list_pulls(
+        request, all_nodes=all_nodes, image=image, x_peerd_key_proof=x_peerd_key_proof, limit=limit
+    )
 
 
 @router.api_route("/api/v1/goals", methods=["GET", "HEAD"], response_model=GoalList)

@@ -5,13 +5,21 @@ from collections import Counter
 from datetime import UTC, datetime
 
 import click
-from rich.console import Console
 from rich.table import Table
 
 from app.api.models import GoalList, Item, ItemList
-from app.cli.node_option import json_option, node_option
+from app.cli.node_option import json_option, keyed_node_option
 from app.cli.options import ExampleCommand
-from app.cli.texts import audience_text, bytes_text, name_text, names_text, new_table, remarks, seconds_text
+from app.cli.texts import (
+    audience_text,
+    bytes_text,
+    name_text,
+    names_text,
+    new_console,
+    new_table,
+    remarks,
+    seconds_text,
+)
 from app.client import api
 from app.client.node import Node, recognise
 from app.errors import Unobtainable
@@ -21,7 +29,6 @@ _MISSING = {
     "older_version": "Not included, because of an older version of peerd",
     "truncated": "Included only with what was read most recently",
 }
-_PIPE_WIDTH = 1000
 
 
 @click.command(
@@ -30,29 +37,36 @@ _PIPE_WIDTH = 1000
     examples={
         "peerd ls": "list what the node on this machine has",
         "peerd ls --cluster": "list what all nodes have, and how many have it",
+        "peerd ls --cluster ghcr.io/org/app": "name the nodes that have each version of an image",
         "peerd ls --json | jq -r '.items[].name'": "get the names for a script",
     },
 )
+@click.argument("image", required=False)
 @click.option("--cluster", "--all-nodes", is_flag=True, help="Ask all nodes.")
 @click.option(
     "--limit", type=click.IntRange(1, 10_000), default=1000, show_default=True, help="Maximum number of rows."
 )
-@node_option
+@keyed_node_option
 @json_option
-def command(*, node: Node, cluster: bool, limit: int, as_json: bool) -> None:
+def command(*, node: Node, key: bytes | None, image: str | None, cluster: bool, limit: int, as_json: bool) -> None:
     """List the images, files and models in a node's cache and in containerd's store, most recently read first.
 
     A second table shows what the cluster keeps or prepares, if anything; with --json, the key `goals`.
 
-    Content whose name is unknown or private is listed by its digest or key. With --cluster, nodes that are not
+    IMAGE is a name, without a tag for all its tags, or the beginning of a digest. With --cluster, the nodes that have
+    it are named; with --json, in the key `holders`.
+
+    Content whose name is unknown or private is listed by its digest or key. Private images in containerd have their
+    names if this command can read the node's --tls-key, as it can in the node's pod. With --cluster, nodes that are not
     included are named on standard error, and the exit code is 1 if one did not answer.
     """
     recognise(node)
-    listed = api.items(node, all_nodes=cluster, limit=limit)
-    goals = api.goals(node) or GoalList(goals=[], unanswered=[], faults=[])
+    listed = api.items(node, all_nodes=cluster, limit=limit, image=image or None, key=key)
+    goals = (None if image else api.goals(node)) or GoalList(goals=[], unanswered=[], faults=[])
     if as_json:
         more = goals.model_dump(mode="json", include={"goals"}) if goals.goals else {}
-        click.echo(json.dumps(listed.model_dump(mode="json") | more, indent=2, ensure_ascii=False))
+        fields = listed.model_dump(mode="json", exclude=None if image else {"holders"})
+        click.echo(json.dumps(fields | more, indent=2, ensure_ascii=False))
     else:
         _show(listed, goals, is_cluster=cluster)
     for fault in goals.faults:
@@ -74,14 +88,25 @@ def command(*, node: Node, cluster: bool, limit: int, as_json: bool) -> None:
 
 
 def _show(listed: ItemList, goals: GoalList, *, is_cluster: bool) -> None:
-    console = Console()
-    if not console.is_terminal:  # One line for each row, for grep.
-        console.width = _PIPE_WIDTH
+    console = new_console()
     console.print(_table(listed, is_cluster=is_cluster) if listed.items else "No images, files or models.")
     if listed.total > len(listed.items):
         click.echo(f"{len(listed.items)} of {listed.total} are shown (--limit).", err=True)
+    if is_cluster and listed.holders:
+        console.print("", _holders_table(listed))
     if goals.goals:
         console.print("", _goals_table(goals))
+
+
+def _holders_table(listed: ItemList) -> Table:
+    table = new_table("", "node", "has", "of")
+    table.show_edge = False
+    for holders in listed.holders or ():
+        names = ", ".join(item.name or item.id for item in listed.items if item.id == holders.id)
+        for share, nodes in (("all", holders.complete), ("part", holders.partial)):
+            for node in nodes:
+                table.add_row(name_text(node), share, name_text(names))
+    return table
 
 
 def _goals_table(goals: GoalList) -> Table:

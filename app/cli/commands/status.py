@@ -4,14 +4,13 @@ import json
 from datetime import UTC, datetime
 
 import click
-from rich.console import Console
 from rich.table import Table
 
 from app.api.models import MemberList, Report, Savings, Status, TransferList
 from app.cli.findings import show_report
 from app.cli.node_option import json_option, node_option
 from app.cli.options import ExampleCommand
-from app.cli.texts import bytes_text, name_text, new_table, seconds_text, share_text
+from app.cli.texts import bytes_text, name_text, new_console, new_table, seconds_text, share_text
 from app.client import api
 from app.client.node import Node, recognise
 from app.doctor.finding import counted
@@ -48,7 +47,7 @@ def command(*, node: Node, cluster: bool, as_json: bool) -> None:
     if status.report is not None:
         show_report(status.report, names_nodes=False)
         click.echo()
-    console = Console()
+    console = new_console()
     for part in (_node_table(status), _bytes_table(status), _members_table(members), _transfers_table(transfers)):
         console.print(part)
 
@@ -65,8 +64,13 @@ def _show_cluster(savings: Savings, report: Report, *, as_json: bool) -> None:
             f"to clients     {bytes_text(delivered)}\n"
             f"from upstream  {bytes_text(savings.upstream_bytes)}\n"
             f"saved          {share}\n"
-            f"bypassed       {'unknown' if savings.bypassed_bytes is None else bytes_text(savings.bypassed_bytes)}\n"
+            f"bypassed       {'unknown' if savings.bypassed_bytes is None else bytes_text(savings.bypassed_bytes)}"
         )
+        if savings.unused_prepared_bytes:
+            click.echo(
+                f"unused         {bytes_text(savings.unused_prepared_bytes)}, prepared for pulls that have not come"
+            )
+        click.echo()
         show_report(report, names_nodes=True)
     if savings.unanswered:
         raise Unobtainable(f"these nodes did not answer, and are not counted: {', '.join(savings.unanswered)}")
@@ -122,8 +126,14 @@ def _bytes_table(status: Status) -> Table:
         table.add_row(f"to clients from {source}", bytes_text(count), share_text(count, sum(served.values())))
     table.add_section()
     if status.balance is not None:
-        table.add_row("unpacked before a pull", bytes_text(status.balance.delivered - sum(served.values())), "")
-        table.add_row("pulled without peerd", bytes_text(status.balance.bypassed), "")
+        balance = status.balance
+        prepared = balance.delivered - sum(served.values()) if balance.prepared is None else balance.prepared
+        table.add_row("unpacked before a pull", bytes_text(prepared), "")
+        if balance.unused_prepared:
+            table.add_row("unpacked, and not pulled", bytes_text(balance.unused_prepared), "")
+        if balance.repeated:
+            table.add_row("sent to containerd twice", bytes_text(balance.repeated), "")
+        table.add_row("pulled without peerd", bytes_text(balance.bypassed), "")
     table.add_row("received from peers", bytes_text(status.bytes.received.peer), "")
     table.add_row("received from upstream", bytes_text(status.bytes.received.upstream), "")
     table.add_row("sent to peers", bytes_text(status.bytes.uploaded), "")

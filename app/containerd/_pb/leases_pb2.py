@@ -23,9 +23,10 @@ _sym_db = _symbol_database.Default()
 
 
 from google.protobuf import empty_pb2 as google_dot_protobuf_dot_empty__pb2
+from google.protobuf import timestamp_pb2 as google_dot_protobuf_dot_timestamp__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1f\x61pp/containerd/_pb/leases.proto\x12\x1d\x63ontainerd.services.leases.v1\x1a\x1bgoogle/protobuf/empty.proto\"\x84\x01\n\x05Lease\x12\n\n\x02id\x18\x01 \x01(\t\x12@\n\x06labels\x18\x03 \x03(\x0b\x32\x30.containerd.services.leases.v1.Lease.LabelsEntry\x1a-\n\x0bLabelsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"\x94\x01\n\rCreateRequest\x12\n\n\x02id\x18\x01 \x01(\t\x12H\n\x06labels\x18\x03 \x03(\x0b\x32\x38.containerd.services.leases.v1.CreateRequest.LabelsEntry\x1a-\n\x0bLabelsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"\x10\n\x0e\x43reateResponse\")\n\rDeleteRequest\x12\n\n\x02id\x18\x01 \x01(\t\x12\x0c\n\x04sync\x18\x02 \x01(\x08\"\r\n\x0bListRequest\"D\n\x0cListResponse\x12\x34\n\x06leases\x18\x01 \x03(\x0b\x32$.containerd.services.leases.v1.Lease\"$\n\x08Resource\x12\n\n\x02id\x18\x01 \x01(\t\x12\x0c\n\x04type\x18\x02 \x01(\t\"[\n\x12\x41\x64\x64ResourceRequest\x12\n\n\x02id\x18\x01 \x01(\t\x12\x39\n\x08resource\x18\x02 \x01(\x0b\x32\'.containerd.services.leases.v1.Resource2\xfa\x02\n\x06Leases\x12\x65\n\x06\x43reate\x12,.containerd.services.leases.v1.CreateRequest\x1a-.containerd.services.leases.v1.CreateResponse\x12N\n\x06\x44\x65lete\x12,.containerd.services.leases.v1.DeleteRequest\x1a\x16.google.protobuf.Empty\x12_\n\x04List\x12*.containerd.services.leases.v1.ListRequest\x1a+.containerd.services.leases.v1.ListResponse\x12X\n\x0b\x41\x64\x64Resource\x12\x31.containerd.services.leases.v1.AddResourceRequest\x1a\x16.google.protobuf.Emptyb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1f\x61pp/containerd/_pb/leases.proto\x12\x1d\x63ontainerd.services.leases.v1\x1a\x1bgoogle/protobuf/empty.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xb4\x01\n\x05Lease\x12\n\n\x02id\x18\x01 \x01(\t\x12.\n\ncreated_at\x18\x02 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12@\n\x06labels\x18\x03 \x03(\x0b\x32\x30.containerd.services.leases.v1.Lease.LabelsEntry\x1a-\n\x0bLabelsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"\x94\x01\n\rCreateRequest\x12\n\n\x02id\x18\x01 \x01(\t\x12H\n\x06labels\x18\x03 \x03(\x0b\x32\x38.containerd.services.leases.v1.CreateRequest.LabelsEntry\x1a-\n\x0bLabelsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"\x10\n\x0e\x43reateResponse\")\n\rDeleteRequest\x12\n\n\x02id\x18\x01 \x01(\t\x12\x0c\n\x04sync\x18\x02 \x01(\x08\"\x1e\n\x0bListRequest\x12\x0f\n\x07\x66ilters\x18\x01 \x03(\t\"D\n\x0cListResponse\x12\x34\n\x06leases\x18\x01 \x03(\x0b\x32$.containerd.services.leases.v1.Lease\"$\n\x08Resource\x12\n\n\x02id\x18\x01 \x01(\t\x12\x0c\n\x04type\x18\x02 \x01(\t\"[\n\x12\x41\x64\x64ResourceRequest\x12\n\n\x02id\x18\x01 \x01(\t\x12\x39\n\x08resource\x18\x02 \x01(\x0b\x32\'.containerd.services.leases.v1.Resource2\xfa\x02\n\x06Leases\x12\x65\n\x06\x43reate\x12,.containerd.services.leases.v1.CreateRequest\x1a-.containerd.services.leases.v1.CreateResponse\x12N\n\x06\x44\x65lete\x12,.containerd.services.leases.v1.DeleteRequest\x1a\x16.google.protobuf.Empty\x12_\n\x04List\x12*.containerd.services.leases.v1.ListRequest\x1a+.containerd.services.leases.v1.ListResponse\x12X\n\x0b\x41\x64\x64Resource\x12\x31.containerd.services.leases.v1.AddResourceRequest\x1a\x16.google.protobuf.Emptyb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -36,26 +37,26 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_LEASE_LABELSENTRY']._serialized_options = b'8\001'
   _globals['_CREATEREQUEST_LABELSENTRY']._loaded_options = None
   _globals['_CREATEREQUEST_LABELSENTRY']._serialized_options = b'8\001'
-  _globals['_LEASE']._serialized_start=96
-  _globals['_LEASE']._serialized_end=228
-  _globals['_LEASE_LABELSENTRY']._serialized_start=183
-  _globals['_LEASE_LABELSENTRY']._serialized_end=228
-  _globals['_CREATEREQUEST']._serialized_start=231
-  _globals['_CREATEREQUEST']._serialized_end=379
-  _globals['_CREATEREQUEST_LABELSENTRY']._serialized_start=183
-  _globals['_CREATEREQUEST_LABELSENTRY']._serialized_end=228
-  _globals['_CREATERESPONSE']._serialized_start=381
-  _globals['_CREATERESPONSE']._serialized_end=397
-  _globals['_DELETEREQUEST']._serialized_start=399
-  _globals['_DELETEREQUEST']._serialized_end=440
-  _globals['_LISTREQUEST']._serialized_start=442
-  _globals['_LISTREQUEST']._serialized_end=455
-  _globals['_LISTRESPONSE']._serialized_start=457
-  _globals['_LISTRESPONSE']._serialized_end=525
-  _globals['_RESOURCE']._serialized_start=527
-  _globals['_RESOURCE']._serialized_end=563
-  _globals['_ADDRESOURCEREQUEST']._serialized_start=565
-  _globals['_ADDRESOURCEREQUEST']._serialized_end=656
-  _globals['_LEASES']._serialized_start=659
-  _globals['_LEASES']._serialized_end=1037
+  _globals['_LEASE']._serialized_start=129
+  _globals['_LEASE']._serialized_end=309
+  _globals['_LEASE_LABELSENTRY']._serialized_start=264
+  _globals['_LEASE_LABELSENTRY']._serialized_end=309
+  _globals['_CREATEREQUEST']._serialized_start=312
+  _globals['_CREATEREQUEST']._serialized_end=460
+  _globals['_CREATEREQUEST_LABELSENTRY']._serialized_start=264
+  _globals['_CREATEREQUEST_LABELSENTRY']._serialized_end=309
+  _globals['_CREATERESPONSE']._serialized_start=462
+  _globals['_CREATERESPONSE']._serialized_end=478
+  _globals['_DELETEREQUEST']._serialized_start=480
+  _globals['_DELETEREQUEST']._serialized_end=521
+  _globals['_LISTREQUEST']._serialized_start=523
+  _globals['_LISTREQUEST']._serialized_end=553
+  _globals['_LISTRESPONSE']._serialized_start=555
+  _globals['_LISTRESPONSE']._serialized_end=623
+  _globals['_RESOURCE']._serialized_start=625
+  _globals['_RESOURCE']._serialized_end=661
+  _globals['_ADDRESOURCEREQUEST']._serialized_start=663
+  _globals['_ADDRESOURCEREQUEST']._serialized_end=754
+  _globals['_LEASES']._serialized_start=757
+  _globals['_LEASES']._serialized_end=1135
 # @@protoc_insertion_point(module_scope)

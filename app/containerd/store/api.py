@@ -15,7 +15,8 @@ import grpc
 import grpc.aio
 from google.protobuf.empty_pb2 import Empty
 
-from app.containerd._pb import content_pb2, events_pb2, images_pb2, snapshots_pb2, version_pb2
+from app.containerd._pb import content_pb2, events_pb2, images_pb2, leases_pb2, snapshots_pb2, version_pb2
+from app.containerd.formats import OWNER_LABEL
 from app.containerd.rpc import CHANNEL_OPTIONS, reason_of, stub
 from app.containerd.store.inventory import HeldBlob, Image, SnapshotName
 from app.containerd.store.pulls import Snapshot
@@ -35,10 +36,11 @@ _PRELOADED = re.compile(r"io\.cattle\.[^.]+\.pinned")
 
 _PINNED = "io.cri-containerd.pinned"
 
-# An image's configuration names its top snapshot in a label with this prefix and the snapshotter's name. Lazy
-# snapshotters are left out: they have snapshots of layers that containerd has never downloaded.
+# An image's configuration names its top snapshot in a label with this prefix and the snapshotter's name.
 _SNAPSHOT = "containerd.io/gc.ref.snapshot."
-_UNPACKING_SNAPSHOTTERS = ("overlayfs", "native", "fuse-overlayfs", "btrfs", "zfs", "devmapper", "erofs", "blockfile")
+
+# The lease of a pull expires, and that of a container does not.
+_EXPIRING = 'labels."containerd.io/gc.expire"'
 
 # The filter language: https://github.com/containerd/containerd/blob/main/pkg/filters/filter.go
 _EVENT_FILTERS = ('topic~="^/images/"', 'topic=="/content/delete"')
@@ -126,6 +128,11 @@ class ContainerdApi:
             return None
         return Snapshot(SnapshotName(name.snapshotter, info.parent) if info.parent else None, _seconds(info.created_at))
 
+    async def pull_leases(self) -> list[float]:
+        """When each lease that a pull may hold was made, in seconds since the epoch. Raises ContainerdUnavailable."""
+        response = await self._call(leases_pb2, "Leases", "List", leases_pb2.ListRequest(filters=[_EXPIRING]))
+        return [_seconds(one.created_at) for one in response.leases if OWNER_LABEL not in one.labels]
+
     async def read(self, digest: Digest, offset: int, size: int) -> AsyncGenerator[bytes, None]:
         """`size` bytes of a blob from `offset` on, in pieces as containerd sends them (1 MiB); `size` is at least 1.
 
@@ -210,8 +217,8 @@ def _seconds(timestamp: Any) -> float:
 
 
 def _snapshot_in(labels: Mapping[str, str]) -> SnapshotName | None:
-    names = (SnapshotName(one, labels[_SNAPSHOT + one]) for one in _UNPACKING_SNAPSHOTTERS if _SNAPSHOT + one in labels)
-    return next(names, None)
+    names = (SnapshotName(one.removeprefix(_SNAPSHOT), labels[one]) for one in labels if one.startswith(_SNAPSHOT))
+    return min(names, default=None)
 
 
 def _protected_by(labels: Mapping[str, str]) -> frozenset[Digest]:

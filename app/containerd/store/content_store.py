@@ -16,7 +16,7 @@ import os
 import time
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import Executor
-from contextlib import aclosing, asynccontextmanager, contextmanager
+from contextlib import aclosing, asynccontextmanager, contextmanager, suppress
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Self
@@ -37,7 +37,7 @@ from app.containerd.store.inventory import (
     find_unmirrored,
     take_inventory,
 )
-from app.containerd.store.pulls import Listing, Pull, PullFinder
+from app.containerd.store.pulls import Listing, PullFinder, StoredImage
 from app.content.byte_range import ByteRange
 from app.content.digest import Digest
 from app.content.key import ContentKey
@@ -100,7 +100,8 @@ class ContainerdStore:
         self._config = settings.containerd_config
         self._content_dir = settings.containerd_content_dir
         self._followers: list[Callable[[Change], None]] = []
-        self._pull_followers: dict[PullFinder, Callable[[Pull], None]] = {}
+        self._image_followers: dict[PullFinder, Callable[[Sequence[StoredImage], float], None]] = {}
+        self._pull_leases: list[float] = []
         self._on_listed = on_listed
         self.unmirrored: Sequence[Unmirrored] = ()
         self._timing = timing or Timing()
@@ -126,14 +127,33 @@ class ContainerdStore:
         self._followers.append(follower)
 
     @contextmanager
-    def following_pulls(self, follower: Callable[[Pull], None]) -> Iterator[None]:
-        """Have a function called on the event loop with each pull that begins and ends within this block."""
-        finder = PullFinder(self.rule, since=time.time())
-        self._pull_followers[finder] = follower
+    def following_images(
+        self, follower: Callable[[Sequence[StoredImage], float], None], since: float
+    ) -> Iterator[None]:
+        """Have a function called on the event loop after each listing within this block.
+
+        It gets the images that containerd has stored after `since` and the last listing, and when this listing began.
+        Both times are in seconds since the epoch.
+        """
+        finder = PullFinder(self.rule, since)
+        self._image_followers[finder] = follower
+        self.list_soon()
         try:
             yield
         finally:
-            del self._pull_followers[finder]
+            del self._image_followers[finder]
+
+    def list_soon(self) -> None:
+        """Cause a listing, as an event does."""
+        self._events.notify()
+
+    async def pull_leases(self) -> list[float] | None:
+        """See `ContainerdApi.pull_leases`. None if there is no connection, and an old answer if it is only slow."""
+        if self._api is None:
+            return None
+        with suppress(ContainerdUnavailable):
+            self._pull_leases = await self._api.pull_leases()
+        return self._pull_leases
 
     @asynccontextmanager
     async def running(self) -> AsyncIterator[Self]:
@@ -392,6 +412,7 @@ class ContainerdStore:
 
     async def _list(self, api: ContainerdApi) -> None:
         """List what is shared now, and report what changed."""
+        began_at = time.time()
         images = await api.images()
         listed = await api.blobs()
         self._forget_faults_of_former_copies(listed)
@@ -404,9 +425,8 @@ class ContainerdStore:
             if (self._corrupt | self._unreadable).isdisjoint(inventory.blobs):
                 break
         self._set_shared(inventory)
-        for finder, follower in list(self._pull_followers.items()):
-            for pull in await finder.new_pulls(Listing(images, listed, self._children_of, api.snapshot)):
-                follower(pull)
+        for finder, follower in list(self._image_followers.items()):
+            follower(await finder.stored_images(Listing(images, listed, self._children_of, api.snapshot)), began_at)
         self.unmirrored = await find_unmirrored(images, held, self.rule, self._children_of)
         self._on_listed(self.unmirrored)
 

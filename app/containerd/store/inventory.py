@@ -110,7 +110,7 @@ class HeldBlob:
         protects: the blobs that containerd's garbage collector keeps for as long as this one.
         is_pulled: whether it was part of a pull from a registry.
         created_at: when containerd stored it, in seconds since the epoch.
-        snapshot: for the configuration of an image whose layers were all downloaded and unpacked, the top one.
+        snapshot: for the configuration of an image whose layers all have snapshots, the top one.
     """
 
     size: int

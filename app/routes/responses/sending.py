@@ -8,7 +8,7 @@ import asyncio
 import itertools
 import logging
 from collections.abc import AsyncGenerator, Callable, Iterable, Mapping, Sequence
-from contextlib import AsyncExitStack, aclosing
+from contextlib import AbstractContextManager, AsyncExitStack, aclosing
 from dataclasses import dataclass, replace
 from typing import Any, Literal
 
@@ -21,6 +21,7 @@ from app.content.source import SourceKind
 from app.ending import ClientLeft
 from app.errors import PeerdError, Unobtainable, UpstreamRefused, UpstreamRejected
 from app.fetching.uncached import UncachedResponse
+from app.fetching.waiting import UPSTREAM, Wait
 from app.observability.request import CORRELATION_ID
 from app.observability.transfers import Transfer, Transfers
 from app.reading.library import Found, Library, Readable
@@ -48,6 +49,9 @@ CACHE_STATUS = {
 }
 
 Parts = Iterable[bytes | AsyncGenerator[Slice, None]]
+
+Observer = Callable[[Callable[[], Wait | None], int], AbstractContextManager[Callable[[int], None]]]
+"""Gets a function that tells what a response waits for, and its first byte. See `Pulls.sending`."""
 
 
 class ContentAnswer(Response):
@@ -187,7 +191,7 @@ class FoundContent:
     Attributes:
         headers: of every response.
         mirror_timeout: for clients that can fall back to the registry; None for files.
-        on_sent: called with the number of bytes whenever some were sent.
+        observer: follows a response with one range.
     """
 
     found: Found
@@ -197,7 +201,7 @@ class FoundContent:
     library: Access | Library
     transfers: Transfers
     mirror_timeout: MirrorTimeout | None = None
-    on_sent: Callable[[int], None] | None = None
+    observer: Observer | None = None
 
     async def respond(
         self, requested: Sequence[RequestedRange] | None, scope: Mapping[str, Any], waited_seconds: float = 0.0
@@ -212,7 +216,10 @@ class FoundContent:
             key = self.found.content.key.text
             recording = self.transfers.transfer(key, self.kind, selection.total, scope[CORRELATION_ID])
             transfer = stack.enter_context(recording)
-            transfer.on_sent = self.on_sent
+            if self.observer is not None and len(selection.wanted) == 1:
+                waits_for = readable.waits_for if isinstance(readable, Reading) else lambda: UPSTREAM
+                start = selection.ranges[0].start if selection.ranges else 0
+                transfer.on_sent = stack.enter_context(self.observer(waits_for, start))
             first, parts = await self._begin_body(readable, selection.wanted, scope["headers"], waited_seconds, stack)
 
             headers = dict(self.headers)

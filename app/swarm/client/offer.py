@@ -58,6 +58,14 @@ class PeerOffer(NodeOffer):
         """See `NodeOffer`."""
         return self._was_from_memory
 
+    def is_relaying(self) -> bool:
+        """See `NodeOffer`. That is so if no node is known to have the chunk, and this one neither sends nor is late."""
+        if self._watch is not None and (self._arrived or self._watch.silent > self.request.wait_seconds):
+            return False
+        whole = key_hash(advertised.whole(ContentKey(self.request.content)))
+        holders = self.peers.bitfields.holders(self.request.content, self.request.index)
+        return not (holders or self.peers.gossip.holders(whole))
+
     async def fetch(self, span: ByteRange, sink: Sink) -> None:
         """Write `span` to `sink`, or a longer run if that is allowed. Raises SourceError."""
         if self.delay:

@@ -146,6 +146,9 @@ spec:
               valueFrom:
                 fieldRef:
                   fieldPath: metadata.namespace
+            # A new machine cannot help pulling this one before peerd runs.
+            - name: POD_IMAGE
+              value: {{ include "peerd.image" . | quote }}
             # For advice that names Helm values.
             - name: HELM_RELEASE_NAME
               value: {{ .Release.Name | quote }}

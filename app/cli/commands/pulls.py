@@ -1,0 +1,102 @@
+"""`peerd pulls`: lists containerd's pulls on a node or in the cluster."""
+
+import json
+
+import click
+from rich.table import Table
+
+from app.api.models import Pull, PullList
+from app.cli.node_option import json_option, keyed_node_option
+from app.cli.options import ExampleCommand
+from app.cli.texts import bytes_text, name_text, names_text, new_console, new_table, seconds_text
+from app.client import api
+from app.client.node import Node, recognise
+from app.errors import Unobtainable
+
+_MISSING = {
+    "no_answer": "no answer",
+    "older_version": "its version of peerd records no pulls",
+    "truncated": "only its latest pulls are included",
+}
+_SOURCES = {"present": "there already", "peer": "peers"}
+_WAITS = {"upstream": "the registry", "disk": "the cache's disk", "containerd": "containerd (disk, unpacking)"}
+
+
+@click.command(
+    cls=ExampleCommand,
+    short_help="List pulls, how long they took, and why.",
+    examples={
+        "peerd pulls": "list the pulls on this machine",
+        "peerd pulls --cluster ghcr.io/org/app:v2": "show a rollout on all nodes",
+        "peerd pulls --cluster --json | jq '.pulls[] | select(.seconds > 30)'": "find slow pulls in a script",
+    },
+)
+@click.argument("image", required=False)
+@click.option("--cluster", "--all-nodes", is_flag=True, help="Ask all nodes.")
+@click.option("--limit", type=click.IntRange(1, 10_000), default=100, show_default=True, help="Maximum number of rows.")
+@keyed_node_option
+@json_option
+def command(*, node: Node, key: bytes | None, image: str | None, cluster: bool, limit: int, as_json: bool) -> None:
+    """List containerd's recent pulls, newest first: their duration, their sources, and what they mostly waited for.
+
+    IMAGE is a name, without a tag for all its tags, or the beginning of a digest. Private images have their names only
+    if this command can read the node's --tls-key, as it can in the node's pod. With --cluster, the exit code is 1 if a
+    node did not answer.
+    """
+    recognise(node)
+    listed = api.pulls(node, all_nodes=cluster, limit=limit, image=image or None, key=key)
+    if as_json:
+        click.echo(json.dumps(listed.model_dump(mode="json"), indent=2))
+    else:
+        _show(listed, is_cluster=cluster)
+        if len(listed.pulls) == limit:
+            click.echo(f"The newest {limit} are shown (--limit).", err=True)
+        if not listed.private_names and any(one.image is None for one in listed.pulls):
+            click.echo("Private names are hidden, because this command cannot read the node's key.", err=True)
+    for one in listed.missing:
+        if one.reason == "no_answer":
+            names = names_text(one.names, one.count)
+            raise Unobtainable(f"the list is incomplete, because these nodes did not answer: {names}.")
+
+
+def _show(listed: PullList, *, is_cluster: bool) -> None:
+    new_console().print(_table(listed, is_cluster=is_cluster) if listed.pulls else "No pulls.")
+    for one in listed.missing:
+        click.echo(f"unknown  {names_text(one.names, one.count)}: {_MISSING[one.reason]}")
+
+
+def _table(listed: PullList, *, is_cluster: bool) -> Table:
+    nodes = ["node"] if is_cluster else []
+    table = new_table("", "began ", *nodes, "image", "took ", "last byte ", "layers", "mostly waited for")
+    table.show_edge = False
+    for pull in listed.pulls:
+        table.add_row(
+            f"{seconds_text(max(0.0, (listed.now - pull.started_at).total_seconds()))} ago",
+            *([name_text(pull.node)] if is_cluster else []),
+            name_text(pull.image or f"{pull.digest or '?'} ({pull.registry})"),
+            seconds_text(pull.seconds),
+            "-" if pull.last_byte_seconds is None else seconds_text(pull.last_byte_seconds),
+            name_text(_layers(pull)),
+            name_text(_wait(pull)),
+        )
+    return table
+
+
+def _layers(pull: Pull) -> str:
+    """The sources, largest first, after anything unusual."""
+    counts = sorted(pull.bytes.model_dump().items(), key=lambda pair: -pair[1])
+    sources = ", ".join(f"{bytes_text(count)} {_SOURCES.get(source, source)}" for source, count in counts if count)
+    remarks = [
+        None if pull.state == "complete" else pull.state,
+        "before peerd ran" if pull.before_peerd else None,
+        pull.error,
+        sources,
+    ]
+    return ": ".join(filter(None, remarks)) or "-"
+
+
+def _wait(pull: Pull) -> str:
+    if (wait := pull.waited_for) is None:
+        return "?"
+    what = f"peer {wait.name}" if wait.kind == "peer" else wait.name or _WAITS.get(wait.kind, wait.kind)
+    return f"{what}, {seconds_text(wait.seconds)}"

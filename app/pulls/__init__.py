@@ -1,0 +1,42 @@
+"""Keeps a record of each of containerd's pulls: how long it took, where its layers came from, and what it waited for.
+
+Theory of operation
+===================
+
+containerd announces neither the start of a pull nor its failure. The node combines three observations:
+
+    requests   what containerd asks this node for. A pull begins with a HEAD for its manifest.
+    listings   containerd's images and blobs, with the times at which it stored them. A pull ends by storing its image,
+               also if containerd had that already.
+    leases     a pull holds one of containerd's leases from before its first request until it ends, in any way.
+
+A pull is in one of these states:
+
+    state     event                                                              next state
+    -------   ----------------------------------------------------------------   ---------------------------
+    (none)    containerd sends a request that belongs to no open pull            open
+              a listing has a new image from a registry, and no pull is open     as if it had been open
+    open      a listing shows that its image was stored                          complete, or unread
+              it has no request and no lease, and a later listing has no image   failed, abandoned or unknown
+    unread    a client asks the node for one of the layers                       complete, with lazy bytes
+              none does within 20 s                                              complete, with bypassed bytes
+
+*Unread* means that the image has new layers which only a snapshotter has seen. That may have downloaded them by itself,
+or may read them through the node when the container starts.
+
+There are four rules:
+
+1. Overlapping pulls of one name are one pull, because containerd downloads each layer once.
+2. A request for a blob names no image, so it counts for all open pulls of its repository.
+3. Each byte of a layer counts once, for the first pull that ends with that layer. It comes from the node if the node
+   has sent or prepared it. Otherwise it has bypassed the node if containerd stored it during the pull, and was present
+   if not. Savings and bypasses are sums of these bytes.
+4. Time is sampled. Each moment is divided equally among what the pull's requests wait for. A moment without such a
+   request is containerd's own, unless containerd is downloading without the node.
+
+The modules
+-----------
+
+    pure   `record` is the result, `tracker` has the states, `supplies` rule 3, and `progress` rules 2 and 4
+    I/O    `watch` connects them to the routes, to containerd, to the clock, and to the log and the metrics
+"""

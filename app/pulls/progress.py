@@ -1,0 +1,139 @@
+"""An open pull: its requests, what they wait for, and whether containerd still works on it. Pure.
+
+Times are in seconds since the epoch.
+"""
+
+from collections import defaultdict
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field
+
+from app.containerd.store.pulls import StoredImage, StoredName
+from app.content.digest import Digest
+from app.content.reference import split_image
+from app.fetching.waiting import CONTAINERD, UPSTREAM, Wait
+
+QUIET_SECONDS = 2.0
+"""A pull without a lease stays open for this time after a request. Those of other namespaces have none to be seen."""
+
+LEASE_SECONDS = 10.0
+"""A pull creates its lease at most this long before it resolves its image."""
+
+SILENT_SECONDS_MAX = 3600.0
+"""A pull without a request for this time has ended. A program that was killed leaves its lease for a day."""
+
+SAMPLE_SECONDS_MIN = 0.005
+"""Keeps a burst of requests from costing the square of their number."""
+
+BLOBS_MAX = 1000
+
+REFUSED = "the registry refused access"
+
+
+@dataclass(slots=True, eq=False)
+class Request:
+    """One of containerd's requests, and the pulls that it counts for.
+
+    Attributes:
+        resolves: whether it is the HEAD with which a pull begins.
+        waits_for: returns None while the node waits for containerd to read. Finding content is upstream's time.
+    """
+
+    pulls: Sequence["Progress"]
+    resolves: bool
+    waits_for: Callable[[], Wait | None] = lambda: UPSTREAM
+
+    def found(self, digest: Digest) -> None:
+        """The node has found the content, and containerd may read it. So a refusal before was only a challenge."""
+        for pull in self.pulls:
+            if self.resolves:
+                pull.root = digest
+            if self.resolves or pull.error == REFUSED:
+                pull.error = None
+
+
+@dataclass(slots=True, eq=False)
+class Progress:
+    """What the node has seen of a pull that has not ended.
+
+    Attributes:
+        reference: the tag or digest; None if containerd has resolved the image without this node.
+        resolved_at: when containerd last asked for that.
+        active_at: when a request last began or ended.
+        waits: the seconds until `sampled_at`, without containerd's own.
+        has_had_lease: whether it was seen at work in the node's namespace of containerd.
+        gone_at: since when it has neither a request nor a lease.
+    """
+
+    registry: str
+    repository: str
+    reference: Digest | str | None
+    began_at: float
+    resolved_at: float
+    active_at: float
+    sampled_at: float
+    root: Digest | None = None
+    error: str | None = None
+    has_had_lease: bool = False
+    gone_at: float | None = None
+    requests: set[Request] = field(default_factory=set)
+    blobs: set[Digest] = field(default_factory=set)
+    waits: defaultdict[Wait, float] = field(default_factory=lambda: defaultdict(float))
+
+    @property
+    def image(self) -> str:
+        """The name, as far as it is known."""
+        if self.reference is None:
+            return f"{self.registry}/{self.repository}"
+        separator = "@" if isinstance(self.reference, Digest) else ":"
+        return f"{self.registry}/{self.repository}{separator}{self.reference}"
+
+    def sample(self, now: float) -> None:
+        """Divide the time since the last sample among what the requests wait for now."""
+        seconds = now - self.sampled_at
+        if 0 <= seconds < SAMPLE_SECONDS_MIN:
+            return
+        self.sampled_at = now
+        for request in self.requests:
+            if seconds > 0 and (wait := request.waits_for()) is not None:
+                self.waits[wait] += seconds / len(self.requests)
+
+    def note_request(self, now: float) -> None:
+        """Call this before a request is added or removed."""
+        self.sample(now)
+        self.active_at = now
+        self.gone_at = None
+
+    def check_leases(self, created_at: Sequence[float], now: float) -> None:
+        """Take the times at which the current leases were created. Any that may be this pull's keeps it open."""
+        earliest = self.began_at - (SILENT_SECONDS_MAX if self.reference is None else LEASE_SECONDS)
+        has_lease = any(earliest <= at <= self.resolved_at for at in created_at)
+        self.has_had_lease |= has_lease
+        quiet_seconds = SILENT_SECONDS_MAX if has_lease else QUIET_SECONDS
+        if self.gone_at is None and not self.requests and now - self.active_at >= quiet_seconds:
+            self.gone_at = now
+
+    def name_in(self, image: StoredImage) -> StoredName | None:
+        """The name with which containerd has ended this pull, if that is one of the image's."""
+        return next((name for name in image.names if name.at >= self.began_at and self._is(name, image.root)), None)
+
+    def _is(self, name: StoredName, root: Digest) -> bool:
+        registry, repository, tag, _ = split_image(name.text)
+        is_repository = ((registry or "").lower(), repository) == (self.registry, self.repository)
+        # The digest also finds an image whose repository a mirror file has rewritten.
+        return (is_repository or root == self.root) and self.reference in (None, tag, root)
+
+
+def longest_wait(waits: dict[Wait, float], seconds: float, direct_until: float = 0.0) -> tuple[Wait, float]:
+    """What took most of a pull's `seconds`, and how long.
+
+    `waits` are those of its requests. Until `direct_until` seconds, containerd was at the registry by itself.
+    """
+    totals = defaultdict(float, waits)
+    totals[UPSTREAM] += max(0.0, direct_until - sum(totals.values()))
+    totals[CONTAINERD] = max(0.0, seconds - sum(totals.values()))
+    by_kind: defaultdict[str, float] = defaultdict(float)
+    for wait, count in totals.items():
+        by_kind[wait.kind] += count
+    # Several peers together may have taken longer than anything else. Then the slowest stands for them.
+    longest = max(totals, key=lambda wait: (by_kind[wait.kind], totals[wait]))
+    return longest, min(totals[longest], seconds)
