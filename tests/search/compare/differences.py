@@ -14,7 +14,7 @@ from tests.search.compare.allowances import allowed_for_pull
 from tests.search.compare.machines import CONTENT_BYTES, Result
 from tests.search.compare.situations import MACHINES, Change, Pull, Server, Situation
 
-Aspect = Literal["outcome", "cause", "hosts", "logins", "sharing", "counting", "cost", "report"]
+Aspect = Literal["outcome", "cause", "hosts", "logins", "sharing", "counting", "cost", "report", "record"]
 
 _CAUSES = {
     "denied": r"\b40[13]\b|access denied|authorization failed",
@@ -89,6 +89,7 @@ class Difference:
             lines.append(f"  {side}: {result.got or result.error}")
             lines.append(f"    {traffic.failed_logins} failed logins, {traffic.cost}")
             lines.append(f"    {result.bypassed_bytes} bytes bypassed the node, which reports {result.reported_bytes}")
+            lines += [f"    wrong record: {fault}: {result.records}" for fault in result.record_faults]
             lines += [f"    {count} x {line}" for line, count in Counter(traffic.log).items()]
         return "\n".join(lines)
 
@@ -110,6 +111,7 @@ def differences(
             "counting": bool(through.got) and through.traffic.manifests == 0 < direct.traffic.manifests,
             "cost": bool(through.traffic.cost.beyond(allowed_for_pull(situation, number, direct))),
             "report": any(one.reported_bytes != one.bypassed_bytes for one in (direct, through)),
+            "record": bool(direct.record_faults or through.record_faults),
         }
         for aspect in filter(differs.get, differs):
             difference = Difference(situation, number, aspect, without, with_peerd)

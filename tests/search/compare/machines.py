@@ -4,6 +4,7 @@ All situations share these programs. Each side of a situation has host names and
 restarted: before each pull, containerd gets the mirror file that it would have at this point of the history.
 """
 
+import json
 import re
 import shutil
 import subprocess
@@ -22,6 +23,7 @@ from tests.containerd.network import Host, network
 from tests.containerd.releases import containerd_1, containerd_2
 from tests.search.compare.costs import Clock, running_clock
 from tests.search.compare.internet import HostWithNames, Internet, running_internet
+from tests.search.compare.records import Record, faults_of, is_recorded
 from tests.search.compare.sites import DOMAIN, HEADER, PASSWORDS, PREFIX, USER, Site, Traffic, etag_of
 from tests.search.compare.situations import MACHINES, Change, Pull, Runtime, Server, Situation
 from tests.support import made
@@ -51,12 +53,16 @@ class Result:
     Attributes:
         got: which image, or which status and bytes of which version of a file; None after an error.
         reported_bytes: what the node of its machine has counted as bypassed.
+        records: those that the node has added for this pull.
+        record_faults: what is wrong with them.
     """
 
     got: str | None
     error: str
     traffic: Traffic
     reported_bytes: int = 0
+    records: Sequence[Record] = ()
+    record_faults: Sequence[str] = ()
 
     @property
     def bypassed_bytes(self) -> int:
@@ -99,7 +105,31 @@ class Machines:
                 total = self._reported(step.machine, sites[0].name, expected)
                 results[number] = replace(results[number], reported_bytes=total - reported[step.machine])
                 reported[step.machine] = total
+                has_asked_node = with_peerd and step.peerd == "runs"
+                results[number] = self._with_records(situation, sites, results, has_asked_node=has_asked_node)
         return results
+
+    def _with_records(
+        self, situation: Situation, sites: list[Site], results: dict[int, Result], *, has_asked_node: bool
+    ) -> Result:
+        """The last of the results, with its records. The node may need a moment to see that a pull has ended."""
+        *earlier, (number, result) = results.items()
+        machine = situation.history[number].machine
+        known = sum(len(one.records) for place, one in earlier if situation.history[place].machine == machine)
+        is_expected = is_recorded(has_asked_node=has_asked_node, has_image=result.got is not None)
+        deadline = time.monotonic() + 4 * _REPORT_SECONDS_MAX  # The lease of another situation's pull keeps it open.
+        while True:
+            pulls = json.loads(self.nodes[machine].ask("/api/v1/pulls?limit=1000").body)["pulls"]
+            records = [one for one in reversed(pulls) if one["registry"] == sites[0].name][known:]
+            has_ended = bool(records) and all(one["state"] != "running" for one in records)
+            if has_ended or not is_expected or time.monotonic() > deadline:
+                break
+            time.sleep(0.5)
+        images = {f"{site.role} {place}": one for site in sites for place, one in enumerate(site.versions, 1)}
+        size = len(images[result.got].blobs[images[result.got].layers[0]]) if result.got else None
+        is_first = not any(one.traffic.direct_layers or one.traffic.layer_bytes_to_nodes for _, one in earlier)
+        faults = faults_of(records, result.traffic, size, has_asked_node=has_asked_node, is_first_download=is_first)
+        return replace(result, records=records, record_faults=list(faults))
 
     def _reported(self, machine: str, registry: str, expected: int) -> int:
         """The bytes of a registry that a node counts as bypassed. It may need a moment to reach `expected`."""

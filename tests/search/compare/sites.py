@@ -57,6 +57,7 @@ class Traffic:
         manifests: how many were sent. Registries count pulls by them.
         tokens: by server and node.
         direct_layers: the size of each layer of which containerd itself got bytes.
+        layer_bytes_to_nodes: the bytes of layers that nodes got.
     """
 
     hosts: set[str] = field(default_factory=set)
@@ -65,6 +66,7 @@ class Traffic:
     manifests: int = 0
     tokens: Counter[tuple[str, str]] = field(default_factory=Counter)
     direct_layers: dict[Digest, int] = field(default_factory=dict)
+    layer_bytes_to_nodes: int = 0
     log: list[str] = field(default_factory=list)
 
 
@@ -209,9 +211,11 @@ class Site:
 
     def _bytes(self, request: Request, data: bytes) -> Reply:
         status, headers = 200, {"Content-Type": "application/octet-stream"}
-        if request.method == "GET" and request.headers.get("User-Agent", "").startswith("containerd/"):
-            layers = {layer for image in self.versions for layer in image.layers}
-            self.traffic.direct_layers |= dict.fromkeys(layers & {Digest.of(data)}, len(data))
+        is_direct = request.headers.get("User-Agent", "").startswith("containerd/")
+        layers = {layer for image in self.versions if isinstance(image, OciImage) for layer in image.layers}
+        is_layer = request.method == "GET" and Digest.of(data) in layers
+        if is_layer and is_direct:
+            self.traffic.direct_layers[Digest.of(data)] = len(data)
         if self.server.has_etags:
             headers["ETag"] = etag_of(data)
             if request.headers.get("If-None-Match") == headers["ETag"]:
@@ -226,6 +230,7 @@ class Site:
         # Without ranges, a request for one byte cannot be told from a download.
         is_probe = request.headers.get("Range") == "bytes=0-0"
         self.traffic.cost.sent_bytes += len(data) if request.method == "GET" and not is_probe else 0
+        self.traffic.layer_bytes_to_nodes += len(data) if is_layer and not (is_direct or is_probe) else 0
         return Reply(status, data, headers)
 
 
