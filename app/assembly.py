@@ -229,6 +229,7 @@ async def _build(
         store,
         upstream,
         witnesses=cluster.witnesses,
+        holder_calls=cluster.holders,
         peer_delay=cluster.peer_delay,
         kept=keeping.repositories,
         metrics=metrics,

@@ -15,6 +15,7 @@ The next release reads them, so their names and formats must not change (docs/de
         v2/names/<aa>/<id>.json     the last known resolution of a tag or URL, or the digest of a file
         v2/consent/<aa>/<id>.json   which clients upstream has allowed to read some content (`app/consent/formats.py`)
         v2/refused/*/<id>           a credential that upstream has refused; empty (`app/consent/formats.py`)
+        v2/access/<line>            who may read a kept repository; empty (`app/consent/formats.py`)
         v2/labels.json              the names that clients have requested
         v2/kept.json                which content is never evicted (`app/keeping/formats.py`)
         v2/trash/                   what is being deleted; emptied at start
@@ -129,6 +130,7 @@ class Layout:
         self.readers = root / "readers"
         self.records = self._base / "consent"
         self.refusals = self._base / "refused"
+        self.access_lists = self._base / "access"
         self.labels = self._base / "labels.json"
         self.kept = self._base / "kept.json"
         self.trash = self._base / "trash"

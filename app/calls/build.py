@@ -8,6 +8,7 @@ from functools import partial
 from starlette.routing import Route
 
 from app.calls.delegate import NameDelegate, NameRoutes
+from app.calls.holders import NodeHolders, holder_routes
 from app.calls.nodes import OtherNodes
 from app.calls.notices import replaced_route, tell_replaced
 from app.calls.shared_schedule import SharedSchedule, schedule_route
@@ -52,6 +53,7 @@ class Cluster:
     ) -> None:
         self.gossip = gossip
         self.others = OtherNodes(gossip, client)
+        self.holders = NodeHolders(gossip, client)
         self.peer_delay = client.delays.timeout
         self._settings = settings
         self._shared = shared
@@ -112,6 +114,7 @@ class Cluster:
                 *NameRoutes(core.library, core.manifests, hubs.values(), consent.own_access, self._delegate).routes,
                 replaced_route(core.reader.replaced),
                 consent_route(consent.records),
+                *holder_routes(consent.holders),
                 schedule_route(self._schedule),
                 *more,
             ],

@@ -341,6 +341,32 @@ class GoalReport:
 
 
 @dataclass(frozen=True, slots=True)
+class AccessLines(Document):
+    """A node's access list of a kept scope (`app.consent.formats`). Nodes up to 0.5.0 have none.
+
+    `sent_at` is on the same clock as the dates of the lines, in milliseconds since the epoch.
+    """
+
+    scope: str
+    sent_at: Annotated[Count, Field(lt=10**14)]
+    lines: list[str]
+
+
+@dataclass(frozen=True, slots=True)
+class KeptScope(Document):
+    """Asks a holder whether upstream answers its own credential with a page, in place of kept content."""
+
+    scope: str
+
+
+@dataclass(frozen=True, slots=True)
+class PageFound(Document):
+    """The answer; None if the holder cannot tell."""
+
+    is_page: bool | None = None
+
+
+@dataclass(frozen=True, slots=True)
 class GoalQuestion(Document):
     """Asks for all goals or for one. With `checks`, the holder of an image asks upstream for its version instead.
 

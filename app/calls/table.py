@@ -40,12 +40,12 @@ class Call(Generic[Asked, Answered]):
     response: type[Answered]
     is_instruction: bool = False
 
-    async def send(self, client: PeerClient, member: Member, request: Asked) -> Answered:
-        """Ask a node. Raises SourceError."""
+    async def send(self, client: PeerClient, member: Member, request: Asked, seconds: float = 0.0) -> Answered:
+        """Ask a node. `seconds` replaces the usual time-out of a POST. Raises SourceError."""
         if self.method == "GET":
             fields = {name: quote(value, safe=":@") for name, value in json_fields(request).items()}
             return await client.call(member, self.path.format_map(fields), self.response.from_json)
-        seconds = INSTRUCTION_SECONDS if self.is_instruction else 0.0
+        seconds = INSTRUCTION_SECONDS if self.is_instruction else seconds
         return await client.call(member, self.path, self.response.from_json, request.to_json(), seconds)
 
     def served_by(self, handler: Callable[[Asked], Awaitable[Answered | None] | Answered | None]) -> Route:
@@ -74,6 +74,8 @@ HEALTH = Call("POST", "/health", Document, documents.NodeHealth)
 ITEMS = Call("POST", "/items", documents.ItemsRequest, documents.NodeItems)
 PULLS = Call("POST", "/pulls", documents.PullsRequest, documents.NodePulls)
 GOALS = Call("POST", "/goals", documents.GoalQuestion, documents.GoalReports)
+ACCESS = Call("POST", "/access", documents.AccessLines, documents.AccessLines)
+PAGE = Call("POST", "/page", documents.KeptScope, documents.PageFound)
 PULLING = Call("POST", "/pulling", documents.PulledImage, Document)
 PULLED = Call("POST", "/pulled", documents.PulledImage, Document)
 REPLACED = Call("POST", "/replaced", documents.ReplacedFile, Document)

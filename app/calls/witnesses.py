@@ -6,7 +6,7 @@ public, and knows during an outage that it is private.
 
 import asyncio
 import logging
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from urllib.parse import quote, urlencode
@@ -31,6 +31,9 @@ from peerd_gossip import Member
 
 log = logging.getLogger(__name__)
 
+KEEPING_ASKED_MAX = 2
+"""How many holders are asked in addition, if they have the content."""
+
 
 @dataclass(frozen=True, slots=True)
 class NodeWitnesses:
@@ -40,8 +43,13 @@ class NodeWitnesses:
     roster: Callable[[], Roster]
     client: PeerClient
 
-    async def reports(self, key: ContentKey, scope: Name, host: str, *, thorough: bool) -> Sequence[Report]:
-        """Return the report of one node that has the content, or if `thorough`, those of several and of its homes."""
+    async def reports(
+        self, key: ContentKey, scope: Name, host: str, *, thorough: bool, holders: Collection[str] = ()
+    ) -> Sequence[Report]:
+        """Return the report of one node that has the content, or if `thorough`, those of several and of its homes.
+
+        These always include some of the `holders` of a kept scope. Only they may know that the content belongs to it.
+        """
         if not thorough and self.client.delays.is_overloaded():
             return []  # No report would arrive in time, and each request may cost both nodes a handshake.
         query = urlencode({"scope": scope.identity, "host": host})
@@ -50,20 +58,22 @@ class NodeWitnesses:
         if key.names_digest:
             digest = Digest.parse(key.text)
             keys += [ContentKey.of_unverified(digest, host), ContentKey.of_private(digest, host)]
-        holders = self.peers.holders(
+        having = self.peers.holders(
             [text for one in keys for text in (advertised.whole(one), advertised.stretch(one, 0))], path
         )
         # Many nodes may have a layer in other images than the requested one, and only one may have imported that.
         importers, in_scope = (
             set(self.peers.holders([advertised.name(name.identity)], path)) for name in (Name.of_imports(scope), scope)
         )
-        holders = sorted(holders, key=lambda member: (member not in importers, member not in in_scope))[:ASKED_MAX]
+        first = sorted(having, key=lambda member: (member not in importers, member not in in_scope))[:ASKED_MAX]
         reports: Sequence[Report | None]
         if not thorough:
-            reports = [await self._first_report(holders, path)]
+            reports = [await self._first_report(first, path)]
         else:
             roster = self.roster()
-            members = {*holders, *roster.homes(chunk_hash(key.text, 0))} - {roster.me}
+            names = set(holders)
+            keeping = [member for member in having if member.name in names][:KEEPING_ASKED_MAX]
+            members = {*first, *keeping, *roster.homes(chunk_hash(key.text, 0))} - {roster.me}
             reports = await asyncio.gather(*(self._report(one, path) for one in members))
         return [report for report in reports if report is not None]
 

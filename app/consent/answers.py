@@ -12,7 +12,7 @@ from app.consent.ledger import Ledger
 from app.consent.memory import ConsentMemory, Granted
 from app.consent.policy import Policy
 from app.consent.rule import ANONYMOUS, Identity, reach_of
-from app.consent.subject import Authority, Inconclusive, Kept, Subject, Version, check_size
+from app.consent.subject import Asked, Authority, Inconclusive, Kept, Subject, Version, check_size
 from app.content.key import ContentKey
 from app.content.location import BlobInRegistry, ManifestInRegistry
 from app.errors import ContentUnknown, PeerdError, SourceLied, UpstreamDown, UpstreamRefused, UpstreamRejected, anew
@@ -91,7 +91,7 @@ class Answers:
         """Ask about private content with a digest, although a credential may still have consent."""
         if not (self.remembered(subject, ANONYMOUS) or self._is_deleted(subject)):
             with suppress(PeerdError):
-                await self.ask(subject, authority, identity)
+                await self.accept(subject, authority, identity, await self.ask(subject, authority, identity))
 
     # Consent
 
@@ -104,9 +104,19 @@ class Answers:
             self.ledger.record_private(subject.scope)
         await check_size(subject, authority, version)
         if identity == ANONYMOUS or isinstance(self.memory.get(subject, identity), Granted):
-            await self.evidence.record_grant(subject, identity, version)
+            asked = Asked(self.memory.age_seconds(subject, identity), self._needs_credential(subject))
+            await self.evidence.record_grant(subject, identity, version, asked)
             self.memory.note_recorded(subject, identity, version.size, revision)
         return version
+
+    def _needs_credential(self, subject: Subject[Any]) -> bool:
+        if ANONYMOUS not in subject.identities or self.ledger.record(subject.scope).is_refused:
+            return True
+        return isinstance(self.memory.get(subject, ANONYMOUS), PeerdError)
+
+    def reopen(self, subject: Subject[Any]) -> None:
+        """Upstream itself has accepted an anonymous request, which ends the closing of its scope."""
+        self.ledger.record_public(subject.scope, age_seconds=self.memory.age_seconds(subject, ANONYMOUS))
 
     async def accept_again(
         self, subject: Subject[T], authority: Authority[T], identity: Identity, version: Version[T]
@@ -131,10 +141,13 @@ class Answers:
     async def note_page(
         self, subject: Subject[T], authority: Authority[T], identity: Identity, error: SourceLied
     ) -> None:
-        """Upstream has sent something else than the content. For a credential, that may be a page that refuses it."""
-        if identity != ANONYMOUS:
-            await self._take_back(subject, authority, identity, error)
-            self.memory.put(subject, identity, anew(error), requested_at=self.clock())
+        """Upstream has sent something else than the content. That refuses a credential, unless holders get it too."""
+        if identity == ANONYMOUS:
+            return
+        if self.policy.uses_records and await self.ledger.holders.all_get_page(subject.repository):
+            return
+        await self._take_back(subject, authority, identity, error)
+        self.memory.put(subject, identity, anew(error), requested_at=self.clock())
 
     async def _close(self, subject: Subject[T], authority: Authority[T], refusal: UpstreamRefused) -> None:
         """Record the refusal of an anonymous request. Clients can make up any number, except of what was public."""
@@ -142,6 +155,8 @@ class Answers:
         self.ledger.record_closed(subject.scope, refusal)
         if is_new and await authority.last_known(ANONYMOUS) is not None:
             self.ledger.record_closed(subject.scope, refusal, was_open=True)
+        if subject.fixed is None:  # What has a digest stays public anyway.
+            await self.ledger.holders.tell_closed(subject.scope)
 
     async def _take_back(
         self, subject: Subject[T], authority: Authority[T], identity: Identity, answer: PeerdError

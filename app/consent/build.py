@@ -2,11 +2,13 @@
 
 import time
 from collections.abc import Callable
+from functools import partial
 
 from app.concurrency.tasks import Tasks
 from app.consent.access import Access
 from app.consent.copies import Copies
 from app.consent.gate import Gate
+from app.consent.holders import HolderCalls, Holders
 from app.consent.ledger import Ledger, Witnesses
 from app.consent.outages import Outages
 from app.consent.policy import POLICIES, Mode
@@ -28,6 +30,7 @@ class Consent:
     Attributes:
         access: for clients.
         own_access: for preheating and for other nodes. This node's own credentials always count there.
+        holders: answers other nodes about the access to kept content.
         copies: for `app.keeping`.
     """
 
@@ -39,12 +42,16 @@ class Consent:
         upstream: UpstreamSource,
         *,
         witnesses: Witnesses | None,
+        holder_calls: HolderCalls,
         peer_delay: Callable[[], float],
         kept: Kept,
         metrics: Metrics,
         tasks: Tasks,
     ) -> None:
-        self.records = Records(core.cache, store.images, kept.scopes)
+        self.records = Records(core.cache, store.images, kept)
+        self.holders = Holders(
+            settings.node_name, self.records, kept, holder_calls, interval_seconds=settings.keep_interval
+        )
         self.labels = Labels(core.cache.layout, settings.consent)
         ttl = min(settings.tag_ttl, settings.consent_ttl)
         outages = Outages(upstream.is_down, tasks=tasks, ttl_seconds=ttl, clock=time.monotonic, peer_delay=peer_delay)
@@ -54,7 +61,7 @@ class Consent:
         def gated(mode: Mode) -> Access:
             gate = Gate(
                 POLICIES[mode],
-                Ledger(self.records, witnesses, core.library.fingerprints),
+                Ledger(self.records, witnesses, self.holders, core.library.fingerprints),
                 outages,
                 delegate=core.sources.delegate,
                 tally=metrics,
@@ -66,7 +73,14 @@ class Consent:
 
         self.access = gated(mode := Mode(settings.consent))
         self.own_access = gated(Mode.AUTO) if mode is Mode.UPSTREAM else self.access
-        self.copies = Copies(self.own_access.requests)
+        self.copies = Copies(self.own_access.requests, POLICIES[mode])
+        if settings.keep_file is None:
+            self.holders.retire_unlisted()
+        else:
+            tasks.keep_running(self.holders.run, name="access lists")
+            if settings.registry_auth is not None:
+                follow_passwords = partial(self.copies.follow_passwords, settings.keep_interval)
+                tasks.keep_running(follow_passwords, name="passwords of the node")
         if mode is Mode.AUTO and settings.pull_through:
             pulled = PulledImages(self.records, store.images, self.access.learn)
             store.follow(lambda _change: pulled.changed())

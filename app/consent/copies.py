@@ -1,17 +1,26 @@
 """What `app.keeping` needs of consent: that the right to read a kept copy stays with it, and for whom it is open."""
 
-from collections.abc import Iterable
+import asyncio
+from collections.abc import Iterable, Mapping
+from contextlib import suppress
 from dataclasses import dataclass
 from enum import Enum, StrEnum, auto
 
+from app.consent.formats import Note, Report, grantee_in
+from app.consent.policy import Policy
 from app.consent.repositories import scope_of
 from app.consent.requests import Requests, in_repository
-from app.consent.rule import ANONYMOUS
+from app.consent.rule import ANONYMOUS, Identity, Standing, for_anybody
 from app.consent.subject import Subject, Version
 from app.content.digest import Digest
 from app.content.key import ContentKey
-from app.content.location import ManifestInRegistry
+from app.content.location import FileAtUrl, ManifestInRegistry
+from app.content.names import Name
 from app.content.source import ManifestStat
+from app.errors import PeerdError
+
+LIST_SECONDS = 1.0
+"""How long a node needs to read the list of kept content after its start."""
 
 
 class Said(Enum):
@@ -50,14 +59,22 @@ class Closed:
 
 
 class Copies:
-    """Each `image` is pinned to the digest of a kept version, and `parts` are its manifests and blobs."""
+    """Each `image` is pinned to the digest of a kept version, and `parts` are its manifests and blobs.
 
-    def __init__(self, requests: Requests) -> None:
+    Args:
+        requests: with this node's credentials.
+        clients: the policy for the clients of this node.
+    """
+
+    def __init__(self, requests: Requests, clients: Policy) -> None:
         self._requests = requests
+        self._clients = clients
         self._policy = requests.policy
         self._lookups = requests.lookups
         self._gate = requests.lookups.gate
         self._ledger = requests.lookups.gate.ledger
+
+    # Securing a copy
 
     async def secure_copy(
         self, image: ManifestInRegistry, parts: Iterable[Digest], said: Said, *, may_be_last: bool = False
@@ -66,21 +83,82 @@ class Copies:
 
         `may_be_last`: whether this copy has just become one that may outlast both upstream's and the other nodes'.
         """
+        scope = scope_of(image)
         keys = list(map(ContentKey.of_digest, parts))
         own = await self._as_node(image)
-        if own is not None and said is Said.MISSING:
-            await self._ledger.record_login(own, own.client)
-        if may_be_last or not self._has_readers(image, keys):
+        if self._private(scope, keys):
+            await self._ledger.holders.join(scope)
+        if own is not None:
+            await self._end_refusal(image, own, said)
+        if may_be_last or await self._audience(scope, keys, own) is None:
             for key in keys:
-                await self._ledger.copy_grants(key, scope_of(image), image.host)
-        has_own_access = own is not None and await self._renew(own, keys)
-        if not self._has_readers(image, keys):
-            return Closed("no node has seen upstream give all of it to any client")
-        if own is not None and said is not Said.CONTENT and self.is_refused(image):
+                await self._ledger.copy_grants(key, scope, image.host)
+        if own is not None and self.is_refused(image):
             return Closed("upstream has refused this node's credential")
-        if not self._policy.guards_digests or all(self._ledger.record(key).is_public for key in keys):
-            return Open(Audience.EVERYBODY)
-        return Open(Audience.NODES if has_own_access else Audience.ACCEPTED)
+        if (audience := await self._audience(scope, keys, own)) is None:
+            return Closed("no node has seen upstream give all of it to this node's credential, a password, or anybody")
+        if own is not None and audience is Audience.NODES:
+            await self._ledger.record_node_access(own, own.client)
+        return self._open(audience)
+
+    async def secure_file(self, location: FileAtUrl) -> Open | Closed:
+        """As `secure_copy`, for a URL that the gate has just admitted."""
+        subject, _ = self._requests.blob(location) if location.digest else self._requests.file(location)
+        if subject.client == ANONYMOUS:
+            return self._open(Audience.EVERYBODY)
+        return await self.secure_private(subject.scope)
+
+    async def secure_private(self, scope: Name) -> Open | Closed:
+        """As `secure_copy`, for a model or a file for which each client needs its own credential."""
+        await self._ledger.holders.join(scope)
+        access = self._ledger.access_list(scope)
+        once_accepted = access.grantees(Note.ACCEPTED, Note.CLEARED, Note.REFUSED) - {grantee_in(scope)}
+        if once_accepted and once_accepted <= access.refused():
+            return Closed("upstream has refused each credential that it had accepted")
+        return Open(Audience.ACCEPTED)
+
+    async def _end_refusal(self, image: ManifestInRegistry, own: Subject[None], said: Said) -> None:
+        """Another node may have seen this node's password refused. Only a later answer of upstream ends that."""
+        await self._ledger.note_password(own, own.client)
+        if said is Said.MISSING:
+            await self._ledger.record_login(own, own.client)
+        elif said is Said.CONTENT and self.is_refused(image):
+            await self._gate.answers.ask_again(*self._requests.manifest(image), own.client)
+
+    def _private(self, scope: Name, keys: Iterable[ContentKey]) -> dict[ContentKey, Report]:
+        """The parts that not all clients get, and what this node knows about each."""
+        if not self._policy.guards_digests:
+            return {}
+        unknown = (key for key in keys if not self._ledger.record(key).is_public)
+        reports = {key: self._ledger.report_as_holder(key, scope) for key in unknown}
+        return {
+            key: one for key, one in reports.items() if not for_anybody(one, scope, Standing.UNKNOWN, is_fixed=True)
+        }
+
+    async def _audience(self, scope: Name, keys: Iterable[ContentKey], own: Subject[None] | None) -> Audience | None:
+        """By what this node knows. A registry's token was good for one pull, and so is nobody."""
+        if not (private := self._private(scope, keys)):
+            return Audience.EVERYBODY
+        if own is not None and await self._may_read_all(own, private):
+            return Audience.NODES
+        access = self._ledger.access_list(scope)
+        if access.accepted() & access.grantees(Note.ACCEPTED, Note.HOLDER):
+            return Audience.ACCEPTED
+        if all(one.scope.wants_password and one.content.has_reader(scope) for one in private.values()):
+            return Audience.ACCEPTED
+        return None
+
+    async def _may_read_all(self, own: Subject[None], reports: Mapping[ContentKey, Report]) -> bool:
+        for key, report in reports.items():
+            if await self._ledger.verdict(own, own.client, Version(key, None), report, is_deleted=True) is None:
+                return False
+        return True
+
+    def _open(self, audience: Audience) -> Open:
+        """Where records do not count for clients, only their own recent consent does."""
+        return Open(audience if self._clients.uses_records else Audience.ACCEPTED)
+
+    # Questions
 
     async def may_keep(self, image: ManifestInRegistry, *, is_missing: bool) -> bool:
         """Whether this node has a credential for an image, or needs none by what nodes know.
@@ -100,6 +178,12 @@ class Copies:
         key = ContentKey(str(image.reference))
         return self._policy.guards_digests and self._ledger.is_node_refused(key, scope_of(image))
 
+    async def is_token_refused(self, scope: Name, hub_url: str, token: str) -> bool:
+        """Whether upstream's last answer to this node's token for a model, on any node, was a refusal."""
+        holder = Identity(token)
+        subject: Subject[None] = Subject(location=FileAtUrl(hub_url), scope=scope, client=holder, identities=[holder])
+        return await self._ledger.is_any_refused(subject, holder, [])
+
     def is_public(self, digest: Digest) -> bool:
         """Whether this node knows that upstream has given a manifest or blob to an anonymous request."""
         return self._ledger.record(ContentKey.of_digest(digest)).is_public
@@ -108,24 +192,17 @@ class Copies:
         """For a copy that a release up to 0.4.0 has made: see `Ledger.claim_own_download`."""
         self._ledger.claim_own_download(list(map(ContentKey.of_digest, parts)), scope_of(image))
 
-    async def note_password(self, image: ManifestInRegistry) -> None:
-        """See `Ledger.note_password`. Raises PeerdError."""
-        if (own := await self._as_node(image)) is not None:
-            await self._ledger.note_password(own, own.client)
+    # The node's own credential
 
-    def _has_readers(self, image: ManifestInRegistry, keys: Iterable[ContentKey]) -> bool:
-        scope = scope_of(image)
-        return not self._policy.guards_digests or all(self._ledger.record(key).has_reader(scope) for key in keys)
-
-    async def _renew(self, own: Subject[None], keys: Iterable[ContentKey]) -> bool:
-        """Pass this node's access on to its current password, which other nodes have too. False if it has none."""
-        for key in keys:
-            if not await self._ledger.record_use(own, own.client, key):
-                # Another holder may have done so for that password.
-                await self._ledger.copy_grants(key, own.scope, own.location.host)
-                if not await self._ledger.record_use(own, own.client, key):
-                    return False
-        return True
+    async def follow_passwords(self, interval_seconds: float) -> None:
+        """Note this node's password for each listed repository, also if it is no holder. Runs until cancelled."""
+        await asyncio.sleep(LIST_SECONDS)
+        while True:
+            for image in list(filter(None, self._gate.kept.scopes().values())):
+                with suppress(PeerdError):
+                    if (own := await self._as_node(image)) is not None:
+                        await self._ledger.note_password(own, own.client)
+            await asyncio.sleep(interval_seconds)
 
     async def _as_node(self, image: ManifestInRegistry) -> Subject[None] | None:
         """A request with this node's credential, if it has one for this registry."""

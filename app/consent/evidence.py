@@ -6,9 +6,8 @@ from typing import Any, Protocol
 from app.consent.formats import Reach, Report
 from app.consent.memory import ConsentMemory, Granted
 from app.consent.rule import ANONYMOUS, Identity, Verdict
-from app.consent.subject import Subject, Version
+from app.consent.subject import JUST_NOW, Asked, Subject, Version
 from app.content.key import ContentKey
-from app.content.names import Name
 
 PUBLIC_SECONDS = 3600.0
 """How long `RecentAnswers` lets public content be served in an outage."""
@@ -17,7 +16,9 @@ PUBLIC_SECONDS = 3600.0
 class Evidence(Protocol):
     """See `Ledger` for the methods."""
 
-    async def record_grant(self, subject: Subject[Any], identity: Identity, version: Version[Any]) -> None:
+    async def record_grant(
+        self, subject: Subject[Any], identity: Identity, version: Version[Any], asked: Asked = JUST_NOW
+    ) -> None:
         """Upstream has given a version to an identity."""
 
     async def record_refusal(
@@ -25,7 +26,7 @@ class Evidence(Protocol):
     ) -> None:
         """Upstream has refused a credential."""
 
-    async def report(self, key: ContentKey, scope: Name, host: str) -> Report:
+    async def consult(self, subject: Subject[Any], key: ContentKey) -> Report:
         """What is known about some content, for `verdict`."""
 
     async def verdict(
@@ -42,7 +43,9 @@ class RecentAnswers(Evidence):
     memory: ConsentMemory
     ttl_seconds: float
 
-    async def record_grant(self, subject: Subject[Any], identity: Identity, version: Version[Any]) -> None:
+    async def record_grant(
+        self, subject: Subject[Any], identity: Identity, version: Version[Any], asked: Asked = JUST_NOW
+    ) -> None:
         """The memory has it."""
 
     async def record_refusal(
@@ -50,7 +53,7 @@ class RecentAnswers(Evidence):
     ) -> None:
         """The memory has it."""
 
-    async def report(self, key: ContentKey, scope: Name, host: str) -> Report:
+    async def consult(self, subject: Subject[Any], key: ContentKey) -> Report:
         """Nothing."""
         return Report()
 

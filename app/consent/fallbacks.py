@@ -42,7 +42,7 @@ class Fallbacks:
             if version is None or (key := version.key) is None:
                 continue
             if key not in reports:
-                reports[key] = await self.evidence.report(key, subject.scope, subject.location.host)
+                reports[key] = await self.evidence.consult(subject, key)
             is_deleted = self.kept.is_deleted(key, subject.scope)
             verdict = await self.evidence.verdict(subject, identity, version, reports[key], is_deleted=is_deleted)
             if verdict is None:
@@ -79,7 +79,7 @@ class Fallbacks:
     ) -> bool:
         if version.key is None:
             return False
-        report = await self.evidence.report(version.key, subject.scope, subject.location.host)
+        report = await self.evidence.consult(subject, version.key)
         return await self.evidence.verdict(subject, identity, version, report, is_deleted=is_deleted) is not None
 
     async def _last_known(self, subject: Subject[T], authority: Authority[T], identity: Identity) -> Version[T] | None:

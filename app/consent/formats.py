@@ -5,9 +5,10 @@ an outage, it would then refuse clients that upstream has accepted, and serve cl
 """
 
 import hashlib
+import re
 from collections.abc import Collection, Container
 from enum import StrEnum
-from typing import Final
+from typing import Final, NamedTuple
 
 from pydantic import BaseModel, ConfigDict
 
@@ -120,8 +121,8 @@ class Record(BaseModel):
         return BEFORE_RECORDS in self.grants
 
     def has_reader(self, scope: Name) -> bool:
-        """Whether any client has got the content."""
-        return bool(self.grants.keys() - {copied_in(scope)})
+        """Whether some credential has got the content."""
+        return bool(self.grants.keys() - {copied_in(scope), opened_in(scope), node_in(scope)})
 
     # Changes
 
@@ -169,6 +170,7 @@ class Report(BaseModel):
             or is known to be public. Nodes before 0.3.0 take all images for open.
         is_in_closed_image: the same for any other image of that repository.
         is_kept: whether a node keeps the content for an entry of its list. Nodes up to 0.4.0 do not say so.
+        is_in_kept_scope: whether the scope is kept, and the content is a part of it. Nodes up to 0.5.0 do not say so.
     """
 
     model_config = ConfigDict(frozen=True)
@@ -179,6 +181,7 @@ class Report(BaseModel):
     is_in_scope: bool = False
     is_in_closed_image: bool = False
     is_kept: bool = False
+    is_in_kept_scope: bool = False
 
     def __or__(self, other: "Report") -> "Report":
         """What two nodes know together."""
@@ -189,6 +192,7 @@ class Report(BaseModel):
             is_in_scope=self.is_in_scope or other.is_in_scope,
             is_in_closed_image=self.is_in_closed_image or other.is_in_closed_image,
             is_kept=self.is_kept or other.is_kept,
+            is_in_kept_scope=self.is_in_kept_scope or other.is_in_kept_scope,
         )
 
     @property
@@ -249,3 +253,59 @@ def hidden_from(grantee: str) -> str:
 def closed_mark(scope: Name) -> str:
     """The mark of a scope in which upstream has refused the last anonymous request."""
     return f"closed-{scope.identity[:32]}"
+
+
+# Access lists
+
+
+class Note(StrEnum):
+    """What a line of an access list says about a grantee."""
+
+    ACCEPTED = "accepted"
+    """Upstream has accepted this password, token of a hub, or signature."""
+
+    ONE_PULL = "one-pull"
+    """The same for a registry's token, which lasts for one pull."""
+
+    HOLDER = "holder"
+    """It is the password of a holder that has access. Upstream may never have seen it, so it ends no refusal."""
+
+    CLEARED = "cleared"
+    """Upstream has accepted it in a way that ends a refusal, but does not open the scope."""
+
+    REFUSED = "refused"
+    """Upstream has refused it in the whole scope."""
+
+
+class Line(NamedTuple):
+    """A line of an access list, without its date."""
+
+    note: Note
+    grantee: str
+
+
+_LINE: Final = re.compile(rf"({'|'.join(Note)})\.([0-9a-f]{{32}})\.([0-9]{{1,15}})")
+
+
+def line_text(line: Line, date: int) -> str:
+    """A line as it is sent. The date is in milliseconds since the epoch."""
+    return f"{line.note}.{line.grantee}.{date}"
+
+
+def parse_line(text: str) -> tuple[Line, int] | None:
+    """The reverse of `line_text`; None for any other text."""
+    if (match := _LINE.fullmatch(text)) is None:
+        return None
+    note, grantee, date = match.groups()
+    return Line(Note(note), grantee), int(date)
+
+
+def line_file(scope: Name, line: Line, date: int) -> str:
+    """The name of the empty file that stores a line."""
+    return f"{scope.identity}.{line_text(line, date)}"
+
+
+def parse_line_file(name: str) -> tuple[Name, str] | None:
+    """The scope and the text of a line; None for any other file."""
+    identity, _, text = name.partition(".")
+    return (Name(identity), text) if parse_line(text) else None

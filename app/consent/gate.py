@@ -164,7 +164,7 @@ class Gate:
             # The response may be a login page. Its size must not become that of content to which a credential leads.
             version = subject.fixed.with_size(version.size)
         await self._accept(subject, authority, ANONYMOUS, version)
-        self.ledger.record_public(subject.scope)
+        self.answers.reopen(subject)
         return version
 
     async def _accept(

@@ -46,6 +46,10 @@ class Grantees:
         """Those whose refusals count against it."""
         return *self.current, *self.within
 
+    def by_scope(self, subject: Subject[Any]) -> list[tuple[Name, str]]:
+        """What it presents, as the access list of each of the request's scopes names it."""
+        return list(zip(subject.scopes, (self.presented, *self.within), strict=False))
+
 
 class GranteeNames:
     """Computes grantees, and remembers this node's last two passwords in each repository."""
@@ -63,9 +67,8 @@ class GranteeNames:
         fingerprint = await self._fingerprints.of(identity.secret, subject.location.host, is_accepted=is_accepted)
         presented = grantee_in(scope, fingerprint, identity.signature)
         if identity.is_lasting:
-            if presented not in (known := self.passwords(scope)):
-                self._passwords[scope] = (presented, *known[:1])
-            former = tuple(one for one in self.passwords(scope) if one != presented)
+            former = tuple(one for one in self.passwords(scope) if one != presented)[:1]
+            self._passwords[scope] = (presented, *former)
             return Grantees(presented, node=(node_in(scope),), former=former)
         if (within := subject.within) is None:
             return Grantees(presented)
@@ -73,5 +76,5 @@ class GranteeNames:
         return Grantees(presented, within=(grantee_in(within.scope, fingerprint),))
 
     def passwords(self, scope: Name) -> tuple[str, ...]:
-        """The grantees of this node's last passwords."""
+        """The grantees of this node's last passwords, the current one first."""
         return self._passwords.get(scope, ())

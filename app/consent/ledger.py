@@ -1,12 +1,15 @@
 """What this node and others have recorded about upstream's consent. It feeds `rule`, and never asks upstream."""
 
+import asyncio
 from collections.abc import Collection, Mapping, Sequence
 from functools import reduce
 from typing import Any, Protocol
 
+from app.consent.access_list import AccessList
 from app.consent.formats import (
     GRANTS_MAX,
     PUBLIC,
+    Note,
     Reach,
     Record,
     Report,
@@ -19,12 +22,13 @@ from app.consent.formats import (
     opened_in,
 )
 from app.consent.grantees import GranteeNames
+from app.consent.holders import Holders
 from app.consent.records import Records
-from app.consent.rule import ANONYMOUS, Identity, Verdict, for_anybody, for_credential, is_refused
-from app.consent.subject import Subject, Version
+from app.consent.rule import ANONYMOUS, Identity, Verdict, for_anybody, for_credential, is_refused, with_list
+from app.consent.subject import JUST_NOW, Asked, Subject, Version
 from app.content.digest import Digest
 from app.content.key import ContentKey
-from app.content.location import ManifestInRegistry
+from app.content.location import FileAtUrl, ManifestInRegistry
 from app.content.names import Name
 from app.errors import UpstreamRefused
 from app.reading.fingerprints import Fingerprints
@@ -34,14 +38,19 @@ from app.upstream import challenges
 class Witnesses(Protocol):
     """Other nodes, which have records too."""
 
-    async def reports(self, key: ContentKey, scope: Name, host: str, *, thorough: bool) -> Sequence[Report]:
-        """The report of one node that has the content, or of several if `thorough`."""
+    async def reports(
+        self, key: ContentKey, scope: Name, host: str, *, thorough: bool, holders: Collection[str] = ()
+    ) -> Sequence[Report]:
+        """The report of one node that has the content; or if `thorough`, of several, and some of them `holders`."""
 
 
 class Ledger:
-    """The records of this node, and of its `witnesses` unless it runs alone."""
+    """The records of this node, of its `witnesses` unless it runs alone, and of the `holders` of kept content."""
 
-    def __init__(self, records: Records, witnesses: Witnesses | None, fingerprints: Fingerprints) -> None:
+    def __init__(
+        self, records: Records, witnesses: Witnesses | None, holders: Holders, fingerprints: Fingerprints
+    ) -> None:
+        self.holders = holders
         self._records = records
         self._witnesses = witnesses
         self._names = GranteeNames(fingerprints)
@@ -55,16 +64,39 @@ class Ledger:
 
     async def report(self, key: ContentKey, scope: Name, host: str, *, thorough: bool = True) -> Report:
         """What this node and those that have the content know about it."""
-        others = await self._witnesses.reports(key, scope, host, thorough=thorough) if self._witnesses else ()
+        others: Sequence[Report] = ()
+        if self._witnesses is not None:
+            holders = self.holders.names(scope) if thorough else ()
+            others = await self._witnesses.reports(key, scope, host, thorough=thorough, holders=holders)
         return reduce(Report.__or__, others, self._records.report(key, scope, host))
+
+    async def consult(self, subject: Subject[Any], key: ContentKey) -> Report:
+        """All that counts without upstream. Afterwards, this node's access lists have the holders' refusals."""
+        report, (access, *_) = await asyncio.gather(
+            self.report(key, subject.scope, subject.location.host),
+            asyncio.gather(*map(self.holders.consult, subject.scopes)),
+        )
+        return with_list(report | Report(scope=self.record(subject.scope).for_others(self._records.refusals)), access)
+
+    def report_as_holder(self, key: ContentKey, scope: Name) -> Report:
+        """What this node alone knows about content that it keeps."""
+        content, in_scope = (self.record(one).for_others(self._records.refusals) for one in (key, scope))
+        return with_list(Report(content=content, scope=in_scope, is_in_kept_scope=True), self.access_list(scope))
+
+    def access_list(self, scope: Name) -> AccessList:
+        """This node's own."""
+        return self._records.lists.get(scope)
 
     def record(self, subject: ContentKey | Name) -> Record:
         """This node's own record of content or of a scope."""
         return self._records.get(subject)
 
     async def is_closed(self, key: ContentKey, scope: Name, host: str) -> bool:
-        """Whether this node, or one that has the content, has recorded an anonymous refusal in the scope."""
-        return self.record(scope).is_refused or (await self.report(key, scope, host)).scope.is_refused
+        """Whether this node, a witness or a holder has recorded an anonymous refusal in the scope."""
+        if self.record(scope).is_refused:
+            return True
+        report, _ = await asyncio.gather(self.report(key, scope, host), self.holders.consult(scope))
+        return report.scope.is_refused or self.record(scope).is_refused
 
     async def is_shared_with_host(self, key: ContentKey, scope: Name, host: str, size: int | None) -> bool:
         """Whether the host's consent counts for the cluster's copy. Other nodes are asked if this one cannot tell."""
@@ -95,8 +127,10 @@ class Ledger:
     async def is_any_refused(
         self, subject: Subject[Any], identity: Identity, keys: Collection[ContentKey], *, is_deleted: bool = False
     ) -> bool:
-        """Whether this node has recorded a refusal that keeps an identity from any of this content."""
+        """Whether this node knows a refusal that keeps an identity from any of this content."""
         grantees = await self._names.of(subject, identity, is_accepted=False)
+        if any(self.access_list(scope).refuses(one) for scope, one in grantees.by_scope(subject)):
+            return True
         marks = self._records.refusals
         return any(is_refused(marks, one, key, is_deleted=is_deleted) for one in grantees.liable for key in keys)
 
@@ -107,7 +141,9 @@ class Ledger:
 
     def is_node_refused(self, key: ContentKey, scope: Name) -> bool:
         """Whether content is not public, and this node's credential is refused in the scope."""
-        return node_in(scope) in self._records.refusals and not self.record(key).is_public
+        current = self._names.passwords(scope)[:1]
+        is_known = node_in(scope) in self._records.refusals or any(map(self.access_list(scope).refuses, current))
+        return is_known and not self.record(key).is_public
 
     def parts_in_containerd(self, digest: Digest, scope: Name) -> set[ContentKey]:
         """All that this node's containerd has of the scope's images with this manifest or index."""
@@ -120,7 +156,9 @@ class Ledger:
 
     # Upstream's answers
 
-    async def record_grant(self, subject: Subject[Any], identity: Identity, version: Version[Any]) -> None:
+    async def record_grant(
+        self, subject: Subject[Any], identity: Identity, version: Version[Any], asked: Asked = JUST_NOW
+    ) -> None:
         """Record that upstream has given a version to an identity, which ends its refusal."""
         if (key := version.key) is None:
             return
@@ -137,6 +175,11 @@ class Ledger:
         for grantee in grantees.liable if shows_access else grantees.current:
             for mark in (hidden_from(grantee), *(mark_of(grantee, reach, key) for reach in Reach)):
                 self._records.refusals.discard(mark)
+        note = _note_for(subject, identity, asked)
+        self.holders.note_accepted(scope, note, grantees.presented, age_seconds=asked.age_seconds)
+        # A public file is given to any credential, so one file does not open its repository.
+        for repository, grantee in grantees.by_scope(subject)[1:] if shows_access else ():
+            self.holders.note_accepted(repository, Note.CLEARED, grantee, age_seconds=asked.age_seconds)
 
     def _grant(
         self,
@@ -152,19 +195,17 @@ class Ledger:
             record = record.granted(grantee, size, keep=self._names.passwords(scope))
         self._records.put(subject, record)
 
-    async def record_use(self, subject: Subject[Any], identity: Identity, key: ContentKey) -> bool:
-        """Renew this node's record of a credential's grant, so that others do not push it out. False if it has none.
+    async def record_use(self, subject: Subject[Any], identity: Identity, key: ContentKey) -> None:
+        """Renew this node's record of a credential's grant, if it has one, so that others do not push it out.
 
         A grant for one of this node's passwords passes to the node, and to its current password.
         """
         grantees = await self._names.of(subject, identity, is_accepted=False)
         record = self.record(key)
-        if (granted := next(filter(record.grants_to, grantees.entitled), None)) is None:
-            return record.is_public
-        if not any(one in self._records.refusals for one in grantees.current):
+        granted = next(filter(record.grants_to, grantees.entitled), None)
+        if granted is not None and not any(one in self._records.refusals for one in grantees.current):
             self._grant(key, subject.scope, grantees.current, record.size_for(granted))
             self._grant(subject.scope, subject.scope, grantees.current, None)
-        return True
 
     async def record_refusal(
         self, subject: Subject[Any], identity: Identity, reach: Reach, key: ContentKey | None
@@ -175,6 +216,9 @@ class Ledger:
         was_accepted = any(self.record(scope).grants_to(one) for one in refused for scope in subject.scopes)
         for grantee in refused:
             self._records.refusals.add(mark_of(grantee, reach, key), was_accepted=was_accepted)
+        if reach is Reach.SCOPE:
+            for scope, grantee in grantees.by_scope(subject):
+                await self.holders.tell_refusal(scope, grantee)
 
     def record_hidden(self, scope: Name) -> None:
         """Record that upstream hides a repository from this node's credential with 404."""
@@ -185,12 +229,22 @@ class Ledger:
 
         If it is this node's, that ends a 401 or 403, because upstream may have nothing left with which to accept it.
         """
-        if identity.is_lasting and hidden_from(node_in(subject.scope)) not in self._records.refusals:
-            for grantee in (await self._names.of(subject, identity, is_accepted=True)).current:
-                self._records.refusals.discard(mark_of(grantee, Reach.SCOPE, None))
+        scope = subject.scope
+        marks = self._records.refusals
+        if not identity.is_lasting or hidden_from(node_in(scope)) in marks:
+            return
+        grantees = await self._names.of(subject, identity, is_accepted=True)
+        # Another node may have been refused with a 404 like this one. Only a holder's 404 shows the deletion.
+        can_tell = grantees.presented in marks or self.holders.is_holder(scope)
+        for grantee in grantees.current:
+            marks.discard(mark_of(grantee, Reach.SCOPE, None))
+        if can_tell and self.access_list(scope).refuses(grantees.presented):
+            self.holders.note_accepted(scope, Note.CLEARED, grantees.presented)
 
-    def record_public(self, scope: Name) -> None:
-        """Record that upstream has accepted an anonymous request."""
+    def record_public(self, scope: Name, *, age_seconds: float = 0.0) -> None:
+        """Record that upstream has accepted an anonymous request, which was sent `age_seconds` ago."""
+        if self.access_list(scope).refuses(anonymous := grantee_in(scope)):
+            self.holders.note_accepted(scope, Note.CLEARED, anonymous, age_seconds=age_seconds)
         self._records.refusals.discard(closed_mark(scope))
         self._records.put(scope, Record())
 
@@ -232,6 +286,8 @@ class Ledger:
         report = await self.report(key, scope, host)
         opened = {opened_in(scope): None} if report.is_open_in(scope) else {}
         self.add_grants(key, scope, report.content.grants | opened)
+        if report.scope.wants_password:  # containerd sends a password only after a challenge.
+            self._records.put(scope, self.record(scope) | Record(wants_password=True))
 
     def add_grants(self, key: ContentKey, scope: Name, grants: Mapping[str, int | None]) -> None:
         """Record grants that another node has recorded."""
@@ -251,6 +307,26 @@ class Ledger:
             for key in private:
                 self._grant(key, scope, [node_in(scope)], None, Record(is_private=True))
 
+    # The node's own credential
+
+    async def record_node_access(self, subject: Subject[Any], node: Identity) -> None:
+        """This holder may read what it keeps. So may its later passwords, and all nodes with the current one."""
+        grantees = await self._names.of(subject, node, is_accepted=True)
+        self._grant(subject.scope, subject.scope, grantees.node, None)
+        self.holders.note_password(subject.scope, grantees.presented)
+
     async def note_password(self, subject: Subject[Any], node: Identity) -> None:
-        """Remember this node's password. After a change, holders know only the previous one for a while."""
+        """Remember this node's password. If it has access as a holder, a new one gets that too."""
+        scope = subject.scope
         await self._names.of(subject, node, is_accepted=True)
+        has_access = self.record(scope).grants_to(node_in(scope)) and node_in(scope) not in self._records.refusals
+        if has_access and self.holders.is_holder(scope):
+            await self.record_node_access(subject, node)
+
+
+def _note_for(subject: Subject[Any], identity: Identity, asked: Asked) -> Note:
+    """How the access list of a kept scope has an accepted credential."""
+    if not asked.needed_credential:
+        return Note.CLEARED  # The repository may be public today, and private tomorrow.
+    is_registry_token = identity.is_bearer and not isinstance(subject.location, FileAtUrl)
+    return Note.ONE_PULL if is_registry_token else Note.ACCEPTED

@@ -54,6 +54,11 @@ class ConsentMemory:
                 return None
         return decision if self._clock() - requested_at < seconds else None
 
+    def age_seconds(self, subject: Subject[Any], identity: Identity) -> float:
+        """How long ago the request for upstream's last answer was sent."""
+        requested_at, _ = self._decisions.get(self.request(subject, identity), (self._clock(), None))
+        return self._clock() - requested_at
+
     def put(self, subject: Subject[Any], identity: Identity, decision: Decision, *, requested_at: float) -> None:
         """Remember the answer to a request that was sent at `requested_at`, on this memory's clock."""
         self._decisions[self.request(subject, identity)] = requested_at, decision

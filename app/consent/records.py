@@ -1,7 +1,9 @@
 """Stores upstream's answers about content and scopes, so that they are known after a restart and to other nodes."""
 
 import logging
-from collections.abc import Callable, Iterable, Mapping, Sequence
+import os
+import time
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 
@@ -13,11 +15,15 @@ from app.consent.formats import (
     ACCEPTED_FOLDER,
     BEFORE_RECORDS,
     OTHERS_FOLDER,
+    Note,
     Record,
     Report,
     closed_mark,
+    grantee_in,
     record_id,
 )
+from app.consent.list_files import ListFiles
+from app.consent.subject import Kept
 from app.containerd.store.inventory import HeldImage
 from app.content.digest import Digest
 from app.content.key import ContentKey, common_name
@@ -41,20 +47,17 @@ accepted have a separate limit."""
 
 
 class Records:
-    """The records of one node. `images` returns those that containerd has in each repository.
-
-    `listed` returns the repositories of kept images.
-    """
+    """The records of one node. `images` returns those that containerd has in each repository."""
 
     def __init__(
         self,
         cache: ChunkCache,
         images: Callable[[], Mapping[Name, Sequence[HeldImage]]],
-        listed: Callable[[], Iterable[Name]] = lambda: (),
+        kept: Kept,
         *,
         limit: int = RECORDS_MAX,
     ) -> None:
-        self._listed = listed
+        self._kept = kept
         self._cache = cache
         self._images = images
         self._table = Table(cache.layout.consents(), cache.layout.consent)
@@ -63,6 +66,7 @@ class Records:
         self._latest: LRUCache[str, Record] = LRUCache(IN_MEMORY_MAX)
         self._unsaved: LRUCache[str, Record] = LRUCache(IN_MEMORY_MAX)
         self.refusals = Refusals(cache.layout.refusals)
+        self.lists = ListFiles(cache.layout.access_lists)
         self._changes = 0
         self._mark_older_files()
 
@@ -83,9 +87,15 @@ class Records:
     def get(self, subject: ContentKey | Name) -> Record:
         """The record of content or of a scope; an empty one if there is none."""
         record = self._stored(record_id(subject))
-        if isinstance(subject, Name) and closed_mark(subject) in self.refusals:
+        if isinstance(subject, Name) and self._is_closed(subject):
             return record | Record(is_private=True, is_refused=True)
         return record
+
+    def _is_closed(self, scope: Name) -> bool:
+        if closed_mark(scope) in self.refusals:
+            return True
+        access = self.lists.get(scope)
+        return bool(access) and access.refuses(grantee_in(scope))
 
     def _stored(self, identity: str) -> Record:
         if (record := self._latest.get(identity) or self._unsaved.get(identity)) is not None:
@@ -132,14 +142,22 @@ class Records:
         is_from_host = any(self._is_from(one, host) for one in keys)
         # Nodes before 0.4.0 take a cached copy for open unless it is reported as private.
         is_unknown = (is_from_host and not record.grants) or not all(is_open for _, is_open in holding)
-        return Report(
-            content=record.for_others(self.refusals) | Record(is_private=is_unknown),
-            scope=self.get(scope).for_others(self.refusals),
+        access = self.lists.get(scope)
+        keeps = self._kept.keeps(key, scope)
+        if keeps and not record.is_public:  # Nodes up to 0.5.0 look for their password here.
+            record |= Record(grants=dict.fromkeys(access.grantees(Note.HOLDER)))
+        refused = access.refused()
+        report = Report(
+            content=record.for_others(self.refusals).without(refused) | Record(is_private=is_unknown),
+            scope=self.get(scope).for_others(self.refusals).without(refused),
             is_from_host=is_from_host,
             is_in_scope=(scope, True) in holding,
             is_in_closed_image=(scope, False) in holding,
             is_kept=(entry := self._cache.get(key)) is not None and self._cache.is_kept(entry),
         )
+        if keeps or (scope in self._kept.scopes() and report.is_part_of(scope, is_trusted=False)):
+            return report.model_copy(update={"is_in_kept_scope": True})
+        return report
 
     def images_in(self, scope: Name) -> Sequence[HeldImage]:
         """The images of a repository that containerd has."""
@@ -165,7 +183,7 @@ class Records:
         blobs = (image.blobs for images in repositories.values() for image in images)
         digests = {entry.meta.digest for entry in self._cache}.union(*blobs)
         keys = [*(entry.meta.key for entry in self._cache), *map(ContentKey.of_digest, filter(None, digests))]
-        scopes = {record_id(one) for one in (*repositories, *self._listed())} | self._of_cached_repositories()
+        scopes = {record_id(one) for one in (*repositories, *self._kept.scopes())} | self._of_cached_repositories()
         return {record_id(one) for one in keys} | scopes
 
     def _of_cached_repositories(self) -> set[str]:
@@ -175,7 +193,7 @@ class Records:
 
 
 class Refusals:
-    """The credentials that upstream has refused at this node, until it accepts them again. Other nodes do not get them.
+    """The credentials that upstream has refused at this node, until it accepts them again through this node.
 
     Each refusal is an empty file in `folder`, named by its mark (see `formats`). Even a full disk usually takes that,
     and a power loss cannot leave it half-written.
@@ -186,23 +204,30 @@ class Refusals:
         self._limit = limit
         self._others = folder / OTHERS_FOLDER
         self._accepted = folder / ACCEPTED_FOLDER
-        self._oldest_first: dict[Path, dict[str, None]] = {self._others: {}, self._accepted: {}}
+        self._oldest_first: dict[Path, dict[str, float]] = {self._others: {}, self._accepted: {}}
         for place, marks in self._oldest_first.items():
             with suppress(OSError):
                 place.mkdir(parents=True, exist_ok=True)
-                marks |= {path.name: None for path in sorted(place.iterdir(), key=lambda one: one.stat().st_mtime)}
+                found = sorted((path.stat().st_mtime, path.name) for path in place.iterdir())
+                marks |= {mark: refused_at for refused_at, mark in found}
 
     def __contains__(self, mark: object) -> bool:
         return any(mark in marks for marks in self._oldest_first.values())
 
+    def date_of(self, mark: str) -> int:
+        """When a mark that is there was last added, in milliseconds since the epoch."""
+        return int(1000 * max(marks.get(mark, 0.0) for marks in self._oldest_first.values()))
+
     def add(self, mark: str, *, was_accepted: bool) -> None:
         """Add a mark. If the disk refuses it, it lasts until the next start."""
         marks = self._oldest_first[place := self._accepted if was_accepted else self._others]
-        marks[mark] = marks.pop(mark, None)
+        marks.pop(mark, None)
+        marks[mark] = now = time.time()
         self.changes += 1
         try:
             place.mkdir(parents=True, exist_ok=True)
             (place / mark).touch()
+            os.utime(place / mark, (now, now))
         except OSError as error:
             log.warning("could not save upstream's refusal: %s", error)
         if len(marks) > self._limit:

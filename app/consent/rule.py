@@ -5,7 +5,8 @@ from dataclasses import dataclass, field
 from enum import Enum, auto
 from typing import Final
 
-from app.consent.formats import Reach, Report, mark_of
+from app.consent.access_list import AccessList
+from app.consent.formats import Reach, Record, Report, mark_of
 from app.content.key import ContentKey
 from app.content.names import Name
 from app.errors import ContentUnknown, PeerdError, UpstreamRefused
@@ -31,6 +32,11 @@ class Identity:
     def is_lasting(self) -> bool:
         """Whether its access belongs to the node, and so outlasts a change of the password."""
         return self.is_node and not self.is_borrowed
+
+    @property
+    def is_bearer(self) -> bool:
+        """Whether it is a client's token."""
+        return (self.authorization or "").lower().startswith("bearer ")
 
     @property
     def authorization(self) -> str | None:
@@ -62,12 +68,21 @@ class Verdict:
     needs_outage: bool = False
 
 
+def with_list(report: Report, access: AccessList) -> Report:
+    """What counts of a report if its scope is kept: the list's grants are added, and its refusals outrank all."""
+    if not access:
+        return report
+    refused = access.refused()
+    scope = report.scope | Record(grants=dict.fromkeys(access.accepted()))
+    return report.model_copy(update={"content": report.content.without(refused), "scope": scope.without(refused)})
+
+
 def for_credential(report: Report, grantee: str) -> Verdict | None:
     """Whether the grantee of a credential may read content without upstream's answer. Unknown is closed."""
     if report.content.grants_to(grantee):
         return Verdict(report.content.size_for(grantee))
     # containerd does not request a layer that it has from another image, so nobody may have asked about that one.
-    if report.is_in_repository and report.scope.grants_to(grantee):
+    if (report.is_in_repository or report.is_in_kept_scope) and report.scope.grants_to(grantee):
         return Verdict()
     return None
 

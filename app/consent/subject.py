@@ -1,9 +1,9 @@
 """The gate's inputs and outputs: a `Subject` and its `Authority` go in, and a `Version` comes out."""
 
 from abc import ABC, abstractmethod
-from collections.abc import Iterable, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from typing import Generic, Literal, Protocol, TypeVar
+from typing import Final, Generic, Literal, Protocol, TypeVar
 
 from app.consent.formats import Record
 from app.consent.outages import SILENT_SECONDS
@@ -46,6 +46,22 @@ class Version(Generic[T]):
     def with_size(self, size: int | None) -> "Version[T]":
         """This version with another size. Each request needs one, and `dataclasses.replace` is slow."""
         return Version(self.key, self.details, size, self.age_seconds, self.standing)
+
+
+@dataclass(frozen=True, slots=True)
+class Asked:
+    """The request to which upstream has consented.
+
+    Attributes:
+        age_seconds: how long ago it was sent. A refusal since then is the newer answer.
+        needed_credential: False if upstream might have consented to an anonymous request too.
+    """
+
+    age_seconds: float = 0.0
+    needed_credential: bool = True
+
+
+JUST_NOW: Final = Asked()
 
 
 @dataclass(frozen=True, slots=True)
@@ -96,6 +112,11 @@ class Subject(Generic[T]):
         return [self.scope, self.within.scope] if self.within else [self.scope]
 
     @property
+    def repository(self) -> Name:
+        """The widest of its scopes."""
+        return self.scopes[-1]
+
+    @property
     def key(self) -> ContentKey | None:
         """That of the content, if it was requested by digest."""
         return self.fixed.key if self.fixed else None
@@ -136,13 +157,25 @@ async def check_size(subject: Subject[T], authority: Authority[T], version: Vers
 
 
 class Kept(Protocol):
-    """The images that the operator wants the cluster to keep. `app.keeping` implements it."""
+    """The content that the operator wants the cluster to keep. `app.keeping` implements it."""
 
     async def resolution(self, tag: Name) -> Resolution | None:
         """The version that nodes keep of a tag; None if it is not kept."""
 
-    def scopes(self) -> Iterable[Name]:
-        """The repositories of the listed images."""
+    def scopes(self) -> Mapping[Name, ManifestInRegistry | None]:
+        """Those of the listed content. A repository of images comes with one of them."""
+
+    def is_list_complete(self) -> bool:
+        """Whether a scope that `scopes` lacks is really not listed."""
+
+    def holders(self, scope: Name) -> Sequence[str]:
+        """The live nodes that keep content of a listed scope and its access list, in the same order on all nodes."""
+
+    def keeps(self, key: ContentKey, scope: Name) -> bool:
+        """Whether this node keeps some content as a part of a scope."""
+
+    async def gets_page(self, scope: Name) -> bool | None:
+        """Whether upstream now answers this holder's own credential with a page; None if it has none."""
 
     def is_deleted(self, key: ContentKey, scope: Name) -> bool:
         """Whether this is part of an image in a repository, and a holder has found that image deleted."""

@@ -31,13 +31,21 @@ class Staleness(Enum):
     """When a client accepts a tag that is older than `--tag-ttl`."""
 
     NEVER = auto()
-    """It asks the registry itself next, and may come back if that fails."""
+    """It is this node, which checks kept content."""
+
+    AFTER_PAGE = auto()
+    """It asks the registry itself next, and comes back if that fails. But it would take a page for the manifest."""
 
     IN_OUTAGE = auto()
     """It does not say. This node must judge whether the registry is down."""
 
     ALWAYS = auto()
     """It has already failed to get the tag from the registry."""
+
+    @property
+    def is_last_resort(self) -> bool:
+        """Whether the client may have no other way to get the tag."""
+        return self in (Staleness.IN_OUTAGE, Staleness.ALWAYS)
 
 
 @dataclass(frozen=True, slots=True)
@@ -71,10 +79,14 @@ class Tags:
         try:
             return ResolvedTag(await self._ask(tag))
         except ContentUnknown as error:
-            if staleness is Staleness.NEVER or (kept := await self._kept(tag)) is None:
+            if not staleness.is_last_resort or (kept := await self._kept(tag)) is None:
                 raise
             return ResolvedTag(kept, error)
-        except (UpstreamUnavailable, SourceLied) as error:
+        except SourceLied as error:
+            if staleness is Staleness.NEVER or (kept := await self._kept(tag)) is None:
+                raise NoAnswer(error, is_outage=False) from None
+            return ResolvedTag(await self._last_known(tag) or kept, error)
+        except UpstreamUnavailable as error:
             raise NoAnswer(error, is_outage=isinstance(error, UpstreamDown)) from None
 
     async def _ask(self, tag: ManifestInRegistry) -> Resolution:
@@ -111,7 +123,7 @@ class Tags:
     # Without an answer
 
     async def _fallback(self, tag: ManifestInRegistry, staleness: Staleness) -> Fallback[ResolvedTag] | None:
-        if staleness is Staleness.NEVER or (known := await self._last_known(tag)) is None:
+        if not staleness.is_last_resort or (known := await self._last_known(tag)) is None:
             return None
 
         async def serve(reason: PeerdError) -> ResolvedTag:

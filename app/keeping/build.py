@@ -17,7 +17,6 @@ from app.keeping.holdings import Holdings
 from app.keeping.keeper import Keeper
 from app.keeping.kept_list import KeptList
 from app.keeping.kinds import Tools, content_of
-from app.keeping.kinds.image import follow_passwords
 from app.keeping.overview import Overview
 from app.keeping.releases import Releases
 from app.keeping.repositories import KeptRepositories, scope_of_entry
@@ -52,7 +51,7 @@ class Keeping:
         )
         self._versions = KeptVersions(kept, others, upstream, core.manifests)
         self._tools: Tools | None = None
-        self.repositories = KeptRepositories(self._versions, self._probe)
+        self.repositories = KeptRepositories(self._versions, self._gets_page)
         holdings.follow_names(core.resolver.set_kept)
         self.routes: list[Route] = []
 
@@ -95,8 +94,6 @@ class Keeping:
                 tasks.keep_running(labels, name="labels of the node")
             tasks.keep_running(partial(follow_file, kept, settings.keep_file), name="list of kept content")
             tasks.keep_running(kept.holdings.hash_regularly, name="hashing kept content")
-            if settings.registry_auth is not None:
-                tasks.keep_running(partial(follow_passwords, tools, interval), name="passwords of the node")
             releases = Releases(self._versions, fetcher.is_at_upstream, interval_seconds=interval, rng=rng)
             tasks.keep_running(releases.run, name="releases of kept content")
             tasks.keep_running(keeper.run, name="kept goals")
@@ -106,6 +103,5 @@ class Keeping:
         self.routes.append(GOALS.served_by(overview.answer))
         return overview
 
-    async def _probe(self, goal: Goal) -> None:
-        if self._tools is not None:
-            await content_of(goal, self._tools).probe()
+    async def _gets_page(self, goal: Goal) -> bool | None:
+        return None if self._tools is None else await content_of(goal, self._tools).gets_page()

@@ -1,6 +1,5 @@
 """Tells `app.consent` which repositories are kept, and on which nodes. A URL counts as a repository."""
 
-import asyncio
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 
 from app.consent.access import scope_of
@@ -11,13 +10,12 @@ from app.content.names import Name, Resolution
 from app.content.reference import FileReference, ImageReference, ModelReference, Reference
 from app.content.signatures import canonical_url
 from app.content.url_digest import digest_in_url
-from app.errors import PeerdError, SourceLied
 from app.hub.formats import repository_scope
 from app.hub.target import parse_target
 from app.keeping.formats import Statement, ranked
 from app.keeping.goal import Goal
 from app.keeping.rules import version_to_keep
-from app.keeping.versions import CHECK_SECONDS, KeptVersions
+from app.keeping.versions import KeptVersions
 
 
 def scope_of_entry(
@@ -41,13 +39,13 @@ class KeptRepositories:
 
     Args:
         versions: of this node and others.
-        probe: asks upstream itself for the current version of a goal. It raises PeerdError.
+        gets_page: `KeptContent.gets_page` of a goal.
     """
 
-    def __init__(self, versions: KeptVersions, probe: Callable[[Goal], Awaitable[None]]) -> None:
+    def __init__(self, versions: KeptVersions, gets_page: Callable[[Goal], Awaitable[bool | None]]) -> None:
         self._versions = versions
         self._list = versions.list
-        self._probe = probe
+        self._gets_page = gets_page
 
     def is_list_complete(self) -> bool:
         """Whether a repository that `scopes` lacks is really not listed."""
@@ -67,16 +65,10 @@ class KeptRepositories:
         """Whether this node keeps some content as a part of a repository."""
         return any(key.text in held.parts or key.text in held.keys for held in self._list.held_in(scope))
 
-    async def gets_page(self, scope: Name) -> bool:
-        """Whether this node holds content of a repository, and upstream now answers it with a page of another kind."""
+    async def gets_page(self, scope: Name) -> bool | None:
+        """See `Kept`."""
         held = (goal for goal in self._list.goals_in(scope) if self._list.holdings.get(goal.id) is not None)
-        if (goal := next(held, None)) is None:
-            return False
-        try:
-            await asyncio.wait_for(self._probe(goal), CHECK_SECONDS)
-        except (PeerdError, TimeoutError) as error:
-            return isinstance(error, SourceLied)
-        return False
+        return None if (goal := next(held, None)) is None else await self._gets_page(goal)
 
     async def resolution(self, tag: Name) -> Resolution | None:
         """See `Kept`."""

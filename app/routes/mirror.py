@@ -263,7 +263,7 @@ def _staleness(cache_control: str | None, *, air_gapped: bool) -> Staleness:
     directives = (cache_control or "").lower().replace(" ", "").split(",")
     if "max-stale" in directives:
         return Staleness.ALWAYS
-    return Staleness.NEVER if "max-stale=0" in directives and not air_gapped else Staleness.IN_OUTAGE
+    return Staleness.AFTER_PAGE if "max-stale=0" in directives and not air_gapped else Staleness.IN_OUTAGE
 
 
 def _is_from_mirror_file(request: Request) -> bool:

@@ -1,15 +1,19 @@
 """Gates with real records, whose upstream, containerd, peers and clock are values that a test changes."""
 
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Callable
 from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import dataclass, field, replace
 from pathlib import Path
+from unittest.mock import AsyncMock, Mock
 
 from app.cache.chunk_cache import ChunkCache
 from app.concurrency.tasks import Tasks
 from app.concurrency.threads import Threads
+from app.consent.access_list import AccessList
+from app.consent.copies import Copies
 from app.consent.formats import Report
 from app.consent.gate import Gate
+from app.consent.holders import Holders
 from app.consent.ledger import Ledger
 from app.consent.outages import Outages
 from app.consent.policy import POLICIES, Mode
@@ -29,6 +33,8 @@ from app.reading.fingerprints import Fingerprints
 HOST, REPOSITORY, SIZE, TTL_SECONDS = "reg.test", "team/app", 1000, 300.0
 SCOPE = Name.of_scope(f"{HOST}/{REPOSITORY}")
 MANIFEST, LAYER = Digest.of(b"manifest"), Digest.of(b"layer")
+IMAGE = ManifestInRegistry(HOST, REPOSITORY, MANIFEST)
+INTERVAL_SECONDS = 60.0
 ALICE, BOB = Identity("Basic alice"), Identity("Basic bob")
 
 
@@ -54,6 +60,7 @@ class Registry:
 
     sizes: dict[Identity, int] = field(default_factory=dict)
     failure: PeerdError | None = None
+    challenge: str = 'Bearer realm="https://reg.test/token"'
     asked: list[Identity] = field(default_factory=list)
 
     async def is_down(self, _location: object, _seconds: float) -> bool:
@@ -71,7 +78,7 @@ class _Blob(Authority[None]):
         if self.registry.failure is not None:
             raise self.registry.failure
         if identity not in self.registry.sizes:
-            raise UpstreamRefused("refused", status=401, challenge='Bearer realm="https://reg.test/token"')
+            raise UpstreamRefused("refused", status=401, challenge=self.registry.challenge)
         return replace(self.version, size=self.registry.sizes[identity])
 
     async def node_identity(self) -> Identity | None:
@@ -81,7 +88,34 @@ class _Blob(Authority[None]):
         return SIZE
 
 
-class _NothingKept(Kept):
+@dataclass
+class Listed(Kept):
+    """What a node knows of the list of kept content. By default, the list is empty.
+
+    Attributes:
+        all_holders: the nodes that keep MANIFEST and LAYER, in their order; None unless REPOSITORY is listed.
+        is_page: what this node finds if it checks upstream as a holder.
+    """
+
+    me: str = ""
+    all_holders: Callable[[], list[str] | None] = lambda: None
+    is_page: bool | None = None
+
+    def scopes(self) -> dict[Name, ManifestInRegistry | None]:
+        return {} if self.all_holders() is None else {SCOPE: IMAGE}
+
+    def is_list_complete(self) -> bool:
+        return True
+
+    def holders(self, scope: Name) -> list[str]:
+        return (self.all_holders() or []) if scope == SCOPE else []
+
+    def keeps(self, key: ContentKey, scope: Name) -> bool:
+        return self.me in self.holders(scope) and key.text in map(str, (MANIFEST, LAYER))
+
+    async def gets_page(self, scope: Name) -> bool | None:
+        return self.is_page
+
     def is_deleted(self, key: ContentKey, scope: Name) -> bool:
         return False
 
@@ -93,9 +127,11 @@ class GatedNode:
     """One node. `images` are in its containerd, and `credential` is its own."""
 
     def __init__(self, cluster: "Gates", cache: ChunkCache, mode: Mode) -> None:
+        self.name = cache.layout.root.name
         self.cache = cache
         self.images: list[HeldImage] = []
         self.credential: Identity | None = None
+        self.kept = Listed(self.name, cluster.holder_names)
         self._cluster = cluster
         self._mode = mode
         self.restart()
@@ -103,19 +139,27 @@ class GatedNode:
     def restart(self) -> None:
         """Keep only what is on the disk."""
         cluster = self._cluster
-        self.records = Records(self.cache, lambda: {SCOPE: self.images})
+        self.records = Records(self.cache, lambda: {SCOPE: self.images}, self.kept)
+        self.holders = Holders(self.name, self.records, self.kept, cluster, interval_seconds=INTERVAL_SECONDS)
+        self.ledger = Ledger(self.records, self, self.holders, cluster.fingerprints)
         self._gate = Gate(
             POLICIES[self._mode],
-            Ledger(self.records, self, cluster.fingerprints),
+            self.ledger,
             Outages(cluster.registry.is_down, tasks=cluster.tasks, ttl_seconds=TTL_SECONDS, clock=cluster.clock),
             delegate=NoDelegate(),
             tally=Metrics("node"),
             ttl_seconds=TTL_SECONDS,
             clock=cluster.clock,
-            kept=_NothingKept(),
+            kept=self.kept,
         )
+        requests = Mock(
+            policy=POLICIES[self._mode],
+            lookups=Mock(gate=self._gate, node_identity=AsyncMock(side_effect=lambda _: self.credential)),
+            manifest=lambda image: (subject(image.reference), self._authority(image.reference)),
+        )
+        self.copies = Copies(requests, POLICIES[self._mode])
 
-    async def reports(self, key: ContentKey, scope: Name, host: str, *, thorough: bool) -> Sequence[Report]:
+    async def reports(self, key: ContentKey, scope: Name, host: str, *, thorough: bool, **_: object) -> list[Report]:
         others = [one.records.report(key, scope, host) for one in self._cluster.nodes if one is not self]
         return others if thorough else others[:1]
 
@@ -140,7 +184,7 @@ class GatedNode:
 
 @dataclass
 class Gates:
-    """A cluster."""
+    """A cluster. REPOSITORY is kept unless `holders` is None."""
 
     folder: Path
     stack: AsyncExitStack
@@ -149,6 +193,7 @@ class Gates:
     registry: Registry = field(default_factory=Registry)
     fingerprints: Fingerprints = field(default_factory=Fingerprints)
     nodes: list[GatedNode] = field(default_factory=list)
+    holders: list[GatedNode] | None = None
     now: float = 1000.0
     started: int = 0
 
@@ -163,6 +208,15 @@ class Gates:
         ).open()
         self.nodes.append(GatedNode(self, await self.stack.enter_async_context(opening), mode))
         return self.nodes[-1]
+
+    def holder_names(self) -> list[str] | None:
+        return None if self.holders is None else [one.name for one in self.holders]
+
+    async def exchange(self, name: str, scope: Name, own: AccessList) -> AccessList | None:
+        return next((one.holders.answer(scope, own) for one in self.nodes if one.name == name), None)
+
+    async def gets_page(self, name: str, scope: Name) -> bool | None:
+        return next(one for one in self.nodes if one.name == name).kept.is_page
 
     def begin_outage(self) -> None:
         """After all remembered consent has expired."""

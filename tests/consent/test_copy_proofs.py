@@ -1,6 +1,7 @@
 """Tests of `Ledger.admit_copy`: what a node may copy from others without upstream, and what it records about that."""
 
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
@@ -13,6 +14,7 @@ from app.content.digest import Digest
 from app.content.key import ContentKey
 from app.content.names import Name
 from app.reading.fingerprints import Fingerprints
+from tests.consent.gates import Listed
 
 KEY, SCOPE = ContentKey.of_digest(Digest.of(b"layer")), Name.of_scope("registry.test/app")
 GRANTED = Record(is_private=True, grants={"login": 5})
@@ -38,8 +40,8 @@ async def test_a_copy_needs_a_proof(tmp_path: Path, report: Report, is_trusted: 
             return [report]
 
     async with Threads() as threads, ChunkCache(tmp_path, quota=1, chunk_size=1, threads=threads).open() as cache:
-        records = Records(cache, dict)
-        ledger = Ledger(records, Witnesses(), Fingerprints())
+        records = Records(cache, dict, Listed())
+        ledger = Ledger(records, Witnesses(), Mock(), Fingerprints())
         for _ in range(2):
             assert await ledger.admit_copy(KEY, SCOPE, "registry.test", is_trusted=is_trusted) is bool(recorded)
             assert records.get(KEY) == (recorded or Record())

@@ -7,9 +7,8 @@ from pathlib import Path
 import pytest
 
 from app.consent import formats
-from app.consent.formats import Reach, Record, Report
-from app.consent.ledger import Ledger
-from app.consent.records import Records
+from app.consent.access_list import AccessList
+from app.consent.formats import Line, Note, Reach, Record, Report
 from app.consent.repositories import full_name
 from app.consent.rule import ANONYMOUS, Identity
 from app.consent.subject import Version
@@ -111,6 +110,7 @@ def test_meaning_of_missing_fields() -> None:
         "is_in_scope": False,
         "is_in_closed_image": False,
         "is_kept": False,
+        "is_in_kept_scope": False,
     }
 
 
@@ -163,7 +163,7 @@ async def test_refusals_are_written(gates: Gates) -> None:
     written = {}
     for reach in Reach:
         node = await gates.node()
-        ledger = Ledger(node.records, None, gates.fingerprints)
+        ledger = node.ledger
         await ledger.record_grant(subject(LAYER, ALICE), ALICE, Version(KEY, None, SIZE))
         before = stored_by(node)
         await ledger.record_refusal(subject(LAYER, ALICE), ALICE, reach, KEY)
@@ -180,7 +180,7 @@ async def test_refusal_is_read(gates: Gates, reach: Reach) -> None:
 async def test_refusals_of_the_node_itself_are_written_and_read(gates: Gates) -> None:
     node = await gates.node()
     own = Identity("Basic node", is_node=True)
-    ledger = Ledger(node.records, None, gates.fingerprints)
+    ledger = node.ledger
     await ledger.record_refusal(subject(LAYER), own, Reach.SCOPE, KEY)
     ledger.record_hidden(SCOPE)
     ledger.record_closed(SCOPE, UpstreamRefused("refused", status=401), was_open=True)
@@ -193,6 +193,30 @@ async def test_refusals_of_the_node_itself_are_written_and_read(gates: Gates) ->
     ]
 
     restarted = await upgraded(gates, {f"refused/{mark}": b"" for mark in marks})
-    records = Records(restarted.cache, dict)
-    assert records.get(SCOPE).is_refused
-    assert Ledger(records, None, gates.fingerprints).is_node_refused(KEY, SCOPE)
+    assert restarted.records.get(SCOPE).is_refused
+    assert restarted.ledger.is_node_refused(KEY, SCOPE)
+
+
+def test_report_of_a_holder() -> None:
+    assert Report(is_in_kept_scope=True).model_dump_json(exclude_defaults=True) == '{"is_in_kept_scope":true}'
+
+
+GRANTEE = "dda039460172308683e8951ab40f38d9"
+"""That of ALICE in SCOPE."""
+
+
+def test_lines_of_an_access_list() -> None:
+    access = AccessList({Line(note, GRANTEE): 1500 for note in Note})
+    texts = [f"{note}.{GRANTEE}.1500" for note in ("accepted", "one-pull", "holder", "cleared", "refused")]
+    assert access.texts() == texts
+    assert AccessList.parse([*texts, f"from-a-newer-node.{GRANTEE}.1500", "accepted.../other.1"]) == access
+
+
+async def test_access_list_is_written_and_read(gates: Gates) -> None:
+    name = f"access/2cc419eaa5e675d379d98992d1d50e5b96915f23297d8bd5d6d6d94bc76fc99a.accepted.{GRANTEE}.1500"
+    node = await gates.node()
+    node.records.lists.add(SCOPE, AccessList({Line(Note.ACCEPTED, GRANTEE): 1500}))
+    assert stored_by(node) == {name: b""}
+
+    gates.holders = [await upgraded(gates, {name: b""})]
+    assert await gates.holders[0].admits(LAYER, ALICE)

@@ -16,7 +16,7 @@ from app.content.key import ContentKey
 from app.content.names import Name
 from app.hub.formats import RESPONSE_TYPE
 from app.reading.fingerprints import Fingerprints
-from tests.consent.gates import held_image
+from tests.consent.gates import Listed, held_image
 
 PRIVATE, SCOPE = Record(is_private=True, grants={"alice": 4}), Name.of_scope("reg.test/team/app")
 
@@ -38,25 +38,25 @@ def cached(cache: ChunkCache, data: bytes, **more: str) -> ContentKey:
 
 async def test_record_survives_a_restart_and_a_damaged_one_is_private(cache: ChunkCache) -> None:
     key = cached(cache, b"data")
-    Records(cache, dict).put(key, PRIVATE)
-    assert Records(cache, dict).get(key) == PRIVATE
+    Records(cache, dict, Listed()).put(key, PRIVATE)
+    assert Records(cache, dict, Listed()).get(key) == PRIVATE
     (file,) = cache.layout.consents()
     file.write_text("")
-    assert Records(cache, dict).get(key) == Record(is_private=True)
+    assert Records(cache, dict, Listed()).get(key) == Record(is_private=True)
 
 
 async def test_record_that_the_disk_refused_is_saved_later(cache: ChunkCache) -> None:
-    records, key = Records(cache, dict), cached(cache, b"data")
+    records, key = Records(cache, dict, Listed()), cached(cache, b"data")
     cache.layout.records.rmdir()
     cache.layout.records.touch()
     records.put(key, PRIVATE)
     cache.layout.records.unlink()
     records.put(SCOPE, Record())
-    assert Records(cache, dict).get(key) == PRIVATE
+    assert Records(cache, dict, Listed()).get(key) == PRIVATE
 
 
 async def test_revision_grows_until_a_refused_record_is_saved(cache: ChunkCache) -> None:
-    records = Records(cache, dict)
+    records = Records(cache, dict, Listed())
 
     def grows_by_put() -> bool:
         before = records.revision
@@ -72,7 +72,7 @@ async def test_revision_grows_until_a_refused_record_is_saved(cache: ChunkCache)
 
 async def test_copy_without_a_record_is_reported_as_private(cache: ChunkCache) -> None:
     """Release 0.3.0 would take it for open."""
-    assert Records(cache, dict).report(cached(cache, b"data"), SCOPE, "reg.test").content.is_private
+    assert Records(cache, dict, Listed()).report(cached(cache, b"data"), SCOPE, "reg.test").content.is_private
 
 
 def test_refusals_survive_a_restart_and_a_flood_displaces_none_of_a_known_credential(tmp_path: Path) -> None:
@@ -87,16 +87,16 @@ def test_refusals_survive_a_restart_and_a_flood_displaces_none_of_a_known_creden
 async def test_flood_of_records_does_not_displace_those_of_held_content(cache: ChunkCache) -> None:
     in_containerd = Digest.of(b"in containerd")
     held = [cached(cache, b"data"), ContentKey.of_digest(in_containerd), SCOPE]
-    records = Records(cache, lambda: {SCOPE: [held_image(in_containerd)]}, limit=20)
+    records = Records(cache, lambda: {SCOPE: [held_image(in_containerd)]}, Listed(), limit=20)
     for subject in (*held, *(Name.of_scope(f"reg.test/made-up-{number}") for number in range(200))):
         records.put(subject, PRIVATE)
     assert len(list(cache.layout.consents())) <= 20
-    assert [Records(cache, dict).get(subject) for subject in held] == [PRIVATE] * 3
+    assert [Records(cache, dict, Listed()).get(subject) for subject in held] == [PRIVATE] * 3
 
 
 async def test_content_is_only_from_its_own_host(cache: ChunkCache) -> None:
     records, blob, response = (
-        Records(cache, dict),
+        Records(cache, dict, Listed()),
         cached(cache, b"blob"),
         cached(cache, b"said", media_type=RESPONSE_TYPE),
     )
@@ -112,10 +112,10 @@ async def test_fingerprints_are_the_same_in_every_process_and_differ_by_host() -
 
 
 async def test_record_that_was_trimmed_before_its_content_came_is_saved_again(cache: ChunkCache) -> None:
-    records = Records(cache, dict, limit=1)
+    records = Records(cache, dict, Listed(), limit=1)
     records.put(cached(cache, b"other"), PRIVATE)
     key = ContentKey.of_digest(Digest.of(b"data"))
     records.put(key, PRIVATE)
-    assert Records(cache, dict).get(key) == Record()
+    assert Records(cache, dict, Listed()).get(key) == Record()
     records.put(cached(cache, b"data"), PRIVATE)
-    assert Records(cache, dict).get(key) == PRIVATE
+    assert Records(cache, dict, Listed()).get(key) == PRIVATE

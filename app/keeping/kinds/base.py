@@ -15,7 +15,7 @@ from app.errors import ContentUnknown, PeerdError, SourceLied, UpstreamRefused, 
 from app.keeping.formats import Holding
 from app.keeping.goal import Goal, Progress
 from app.keeping.rules import Answer, SeenVersion
-from app.keeping.versions import KeptVersions
+from app.keeping.versions import CHECK_SECONDS, KeptVersions
 from app.operations.puller import Puller, PullJob, Via
 from app.upstream import UpstreamSource
 from app.upstream.auth.credentials import CredentialFile
@@ -78,6 +78,24 @@ class KeptContent(ABC):
         except (PeerdError, TimeoutError):
             return None
         return True
+
+    async def gets_page(self) -> bool | None:
+        """Whether upstream answers this node's credential with a page in place of the content; None if it cannot tell.
+
+        Without a credential, that may be a page that asks for a login.
+        """
+        try:
+            if not await self._has_credential():
+                return None
+            await asyncio.wait_for(self.probe(), CHECK_SECONDS)
+        except SourceLied:
+            return True
+        except (PeerdError, TimeoutError):
+            return None
+        return False
+
+    async def _has_credential(self) -> bool:
+        return False
 
     @abstractmethod
     async def probe(self) -> object:

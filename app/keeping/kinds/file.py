@@ -2,10 +2,10 @@
 
 import time
 
-from app.consent.copies import Audience, Closed, Open
+from app.consent.copies import Closed, Open
 from app.content.location import FileAtUrl
 from app.content.reference import FileReference
-from app.content.signatures import is_signed
+from app.content.url_digest import digest_in_url
 from app.errors import PeerdError
 from app.keeping.formats import Holding
 from app.keeping.goal import Goal, Progress
@@ -40,5 +40,7 @@ class KeptFile(KeptContent):
         return self._job(self._file, via)
 
     async def secure(self, held: Holding, answer: Answer, *, is_new: bool) -> Open | Closed:
-        """The gate has just admitted it."""
-        return Open(Audience.ACCEPTED if is_signed(self._file.url) else Audience.EVERYBODY)
+        """See `KeptContent`."""
+        url = self._file.url
+        digest = digest_in_url(url, registry_hosts=self._tools.access.registry_hosts)
+        return await self._tools.copies.secure_file(FileAtUrl(url, digest))

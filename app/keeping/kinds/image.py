@@ -1,8 +1,6 @@
 """A kept image. Its version is the digest of its first manifest. Only images outlast their deletion at upstream."""
 
-import asyncio
 import time
-from contextlib import suppress
 from dataclasses import replace
 
 from app.consent.access import Staleness
@@ -11,7 +9,6 @@ from app.content.digest import Digest
 from app.content.names import Name, Resolution
 from app.content.reference import ImageReference
 from app.errors import ContentUnknown, PeerdError
-from app.keeping.following import POLL_SECONDS
 from app.keeping.formats import Holding
 from app.keeping.goal import Goal, Progress
 from app.keeping.kinds.base import OUTAGES, KeptContent, Tools
@@ -120,6 +117,9 @@ class KeptImage(KeptContent):
         """See `KeptContent`."""
         return str((await self._tools.upstream.manifest_stat(self._image.location)).digest)
 
+    async def _has_credential(self) -> bool:
+        return await self._tools.upstream.has_credential(self._image.location)
+
     async def _probe_all(self) -> None:
         await self._versions.check_parts(self._image, await self.probe())
 
@@ -167,21 +167,3 @@ class KeptImage(KeptContent):
         return await self._copies.secure_copy(
             self._at(held.version).location, parts, self._said, may_be_last=may_be_last
         )
-
-
-async def follow_passwords(tools: Tools, interval_seconds: float) -> None:
-    """Note this node's password for each listed repository, also if it is no holder. Runs until cancelled."""
-    kept = tools.versions.list
-    await asyncio.sleep(POLL_SECONDS)  # For the list.
-    while True:
-        images = {goal: goal.reference for goal in kept.listed() if isinstance(goal.reference, ImageReference)}
-        for image in {goal.subject: image for goal, image in images.items()}.values():
-            with suppress(PeerdError):
-                await tools.copies.note_password(image.location)
-        for goal, image in images.items():
-            # Checks of a deleted image are rare, but other nodes can pull it only with a password that a holder knows.
-            if (held := kept.holdings.get(goal.id)) is not None and held.is_deleted:
-                with suppress(PeerdError):
-                    pinned = replace(image, digest=Digest.parse(held.version)).location
-                    await tools.copies.secure_copy(pinned, map(Digest.parse, held.parts), Said.NOTHING)
-        await asyncio.sleep(interval_seconds)

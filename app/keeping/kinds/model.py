@@ -7,6 +7,7 @@ from contextlib import suppress
 from app.consent.copies import Audience, Closed, Open
 from app.content.reference import ModelReference
 from app.errors import ContentUnknown, PeerdError
+from app.hub.formats import repository_scope
 from app.hub.hub import Hub
 from app.hub.source import Unlisted
 from app.hub.target import Target, parse_target
@@ -43,6 +44,9 @@ class KeptModel(KeptContent):
         hub, tree = self._place()
         return await hub.source.commit(tree, await self._token())
 
+    async def _has_credential(self) -> bool:
+        return await self._token() is not None
+
     async def _probe_all(self) -> None:
         hub, tree = self._place()
         commit = await self.probe()
@@ -55,7 +59,10 @@ class KeptModel(KeptContent):
 
     async def needs_consent(self, held: Holding) -> bool:
         """See `KeptContent`."""
-        return await self._is_closed(held, asks_nodes=False)
+        if not held.is_private or (token := await self._token()) is None:
+            return await self._is_closed(held, asks_nodes=False)
+        hub, tree = self._place()
+        return await self._tools.copies.is_token_refused(repository_scope(hub.source.url, tree), hub.source.url, token)
 
     async def verify(self, held: Holding, via: Via) -> bool:
         """If it is closed, only a download finds out whether it is public again, or uses this node's token."""
@@ -67,7 +74,10 @@ class KeptModel(KeptContent):
         """See `KeptContent`."""
         if await self._is_closed(held, asks_nodes=not isinstance(answer, Named)):
             return Closed("the hub has refused an anonymous request for it")
-        return Open(Audience.ACCEPTED if held.is_private else Audience.EVERYBODY)
+        if not held.is_private:
+            return Open(Audience.EVERYBODY)
+        hub, tree = self._place()
+        return await self._tools.copies.secure_private(repository_scope(hub.source.url, tree))
 
     async def _is_closed(self, held: Holding, *, asks_nodes: bool) -> bool:
         """Whether a holding is the public copy of a model that has been gated or made private since."""

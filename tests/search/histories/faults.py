@@ -75,7 +75,7 @@ FAULTS = {
     "passing-401-is-for-ever": _fault(
         3,
         {"list", "delete", "401"},
-        ("consent/ledger.py", "if identity.is_lasting and hidden_from(", "if False and hidden_from("),
+        ("consent/ledger.py", "not identity.is_lasting or hidden_from(", "True or hidden_from("),
     ),
     "newest-name-wins": _fault(
         4,
@@ -110,7 +110,7 @@ FAULTS = {
         2, {"org/model", "revoke", "read"}, ("consent/grantees.py", "(within := subject.within) is None", "True")
     ),
     "closing-needs-a-record": _fault(
-        2, {"files/data", "full", "kill"}, ("consent/records.py", "closed_mark(subject) in self.refusals", "False")
+        2, {"files/data", "full", "kill"}, ("consent/records.py", "closed_mark(scope) in self.refusals", "False")
     ),
     "manifest-needs-the-disk": _fault(
         4, {"list", "full", "open/app:all"}, ("reading/documents.py", "return self.cache.scratch(meta)", "raise")

@@ -1,0 +1,62 @@
+"""A holder that runs alone, in a maintenance of its upstreams. `test_holders.py` has the cluster's part."""
+
+import json
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from app.routes.responses import shortcut
+from tests.consent.in_process import LocalNode, local_node
+from tests.consent.world import ALICE, TOKEN, WRONG_TOKEN, World
+from tests.support import made
+from tests.support.origin import always
+from tests.support.waiting import wait_until
+from tests.upstream.conversation import response
+
+pytestmark = pytest.mark.system
+
+PAGE = response(200, b"<html>Back soon</html>", Content_Type="text/html")
+POD = "Bearer hf_of_pod"
+WEIGHTS = "/hf/org/gated/resolve/main/model.bin"
+
+
+@pytest.fixture
+def holder(tmp_path: Path, world: World, monkeypatch: pytest.MonkeyPatch) -> Iterator[LocalNode]:
+    monkeypatch.setattr(shortcut, "PLAN_SECONDS", 0.0)
+    token = TOKEN.removeprefix("Bearer ")
+    world.hub.repositories["org/gated"].tokens = frozenset({token, POD.removeprefix("Bearer ")})
+    logins = {
+        "reg.test": {"auth": ALICE.removeprefix("Basic ")},
+        world.hub.url.removeprefix("http://"): {"username": "any", "password": token},
+    }
+    (auth := tmp_path / "auth.json").write_text(json.dumps({"auths": logins}))
+    (keep := tmp_path / "keep.json").write_text(json.dumps({"keep": ["reg.test/alice/app:v1", "hf://org/gated"]}))
+    options = ("--registry-auth", str(auth), "--keep-file", str(keep), "--keep-interval", "1s")
+    with local_node(tmp_path, *world.options, *options, "--tag-ttl", "0", "--consent-ttl", "0") as node:
+        wait_until(lambda: len(ready_versions(node)) == 2, "keeping both entries")
+        yield node
+
+
+def ready_versions(node: LocalNode) -> list[str]:
+    return [one["version"] for one in json.loads(node.ask("/api/v1/goals").body)["goals"] if one["ready_nodes"]]
+
+
+def test_maintenance_page_is_an_outage_for_a_kept_image(holder: LocalNode, world: World) -> None:
+    image = world.images["alice/app"]
+    parts = {"manifests/v1": image.manifest, **image.by_digest}
+    for path in parts:
+        world.origin.at(f"/v2/alice/app/{path}", always(PAGE))
+    first_entry = {"Cache-Control": "max-stale=0"}  # containerd would take the registry's page for the manifest.
+    assert {path: holder.ask(f"/v2/alice/app/{path}?ns=reg.test", headers=first_entry).body for path in parts} == parts
+
+
+def test_token_loads_a_later_commit_during_a_maintenance(holder: LocalNode, world: World) -> None:
+    weights = world.models["gated"]
+    assert holder.ask(WEIGHTS, headers={"Authorization": POD}).body == weights
+    commit = world.hub.repositories["org/gated"].push({"model.bin": weights, "README.md": made.content("card", 100)})
+    wait_until(lambda: commit in ready_versions(holder), "keeping the new commit")
+    world.hub.failing = 200
+    replies = [holder.ask(WEIGHTS, headers={"Authorization": one}) for one in (POD, WRONG_TOKEN)]
+    assert [one.body == weights for one in replies] == [True, False]
+    assert replies[0].headers["x-repo-commit"] == commit
