@@ -73,7 +73,8 @@ and holders compare theirs every minute. The closing of a model or a URL reaches
 is removed, the list's grants go and its refusals stay.
 
 These are not told: the refusal of a credential that no list has, because it may be a mistyped password; a refusal for
-one content; and all that nodes up to 0.5.0 see.
+one content; and all that nodes up to 0.5.0 see. An acceptance opens the scope only if the credential was needed, and
+not if it was for a single file of a hub. Otherwise it only ends a refusal.
 
 A holder whose own credential has access adds its current password, even if upstream has never seen that one. So new
 nodes with a renewed password can pull. A ready copy has an *audience*:

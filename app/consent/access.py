@@ -19,8 +19,6 @@ from app.reading.library import Found, Library
 from app.reading.manifests import FoundManifest, Manifests, by_digest
 from app.upstream import ListPage, UpstreamSource
 
-__all__ = ["Access", "Staleness", "scope_of"]
-
 
 class Access:
     """`Library` and `Manifests` behind a gate. Admitted images and files get labels; manifests list the layers."""

@@ -184,10 +184,6 @@ class Copies:
         subject: Subject[None] = Subject(location=FileAtUrl(hub_url), scope=scope, client=holder, identities=[holder])
         return await self._ledger.is_any_refused(subject, holder, [])
 
-    def is_public(self, digest: Digest) -> bool:
-        """Whether this node knows that upstream has given a manifest or blob to an anonymous request."""
-        return self._ledger.record(ContentKey.of_digest(digest)).is_public
-
     def adopt(self, image: ManifestInRegistry, parts: Iterable[Digest]) -> None:
         """For a copy that a release up to 0.4.0 has made: see `Ledger.claim_own_download`."""
         self._ledger.claim_own_download(list(map(ContentKey.of_digest, parts)), scope_of(image))

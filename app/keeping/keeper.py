@@ -8,7 +8,7 @@ from contextlib import suppress
 from dataclasses import replace
 
 from app.concurrency.tasks import Tasks
-from app.consent.access import scope_of
+from app.consent.repositories import scope_of
 from app.content.digest import Digest
 from app.content.manifest_document import Platform
 from app.content.reference import ImageReference

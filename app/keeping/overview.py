@@ -13,7 +13,6 @@ from app.calls.nodes import OtherNodes
 from app.calls.table import GOALS
 from app.concurrency.single_flight import SingleFlight
 from app.consent.copies import Audience
-from app.consent.formats import PUBLIC
 from app.consent.records import Records
 from app.content.digest import Digest
 from app.content.key import ContentKey
@@ -157,7 +156,7 @@ class Overview:
 
     def _report_prepared(self, prepared: Prepared) -> GoalReport:
         image = prepared.image
-        is_public = PUBLIC in self._records.get(ContentKey(str(image.digest))).grants
+        is_public = self._records.get(ContentKey(str(image.digest))).is_public
         has_name = is_shown(self._consent, is_anonymous=is_public)
         return GoalReport(
             id=id_of_goal("prepared", image, ALL_FILES),

@@ -2,7 +2,7 @@
 
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 
-from app.consent.access import scope_of
+from app.consent.repositories import scope_of
 from app.content.digest import Digest
 from app.content.key import ContentKey
 from app.content.location import BlobInRegistry, ManifestInRegistry

@@ -15,7 +15,7 @@ from cachetools import TTLCache
 from app.calls.documents import GoalQuestion, GoalReports
 from app.calls.nodes import OtherNodes
 from app.calls.table import GOALS
-from app.consent.access import scope_of
+from app.consent.repositories import scope_of
 from app.content.digest import Digest
 from app.content.key import ContentKey
 from app.content.location import BlobInRegistry, ManifestInRegistry

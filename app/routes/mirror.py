@@ -17,8 +17,8 @@ from starlette.responses import Response
 from starlette.types import Receive, Scope, Send
 
 from app import docker_hub
-from app.consent.access import Staleness
 from app.consent.logins import Turn
+from app.consent.tags import Staleness
 from app.containerd.mirrors import RegistryName
 from app.content.digest import Digest
 from app.content.location import BlobInRegistry, ListInRegistry, ManifestInRegistry

@@ -3,8 +3,8 @@
 import time
 from dataclasses import replace
 
-from app.consent.access import Staleness
 from app.consent.copies import Closed, Open, Said
+from app.consent.tags import Staleness
 from app.content.digest import Digest
 from app.content.names import Name, Resolution
 from app.content.reference import ImageReference
