@@ -110,6 +110,9 @@ class Containerd:
     async def snapshot(self, _name: object) -> None:
         """It unpacks nothing."""
 
+    async def pull_leases(self) -> list[float]:
+        return []
+
     async def leases(self, _owner: str) -> list[str]:
         return []
 
