@@ -21,7 +21,7 @@ and four rules:
 3. The last copy of listed content is never given up, unless upstream has just shown that it has all of it. Gossip may
    be outdated, so a holder first asks another one whether it has the same version and platform, and will stay.
 4. A goal is *ready* if a pull would work without upstream: the copy is whole, this process has hashed it, it is
-   unpacked if the entry says so, and some client may read it.
+   unpacked if the entry says so, and some client may read it. `app.consent` says which clients: see below.
 
 Which nodes
 -----------
@@ -32,8 +32,9 @@ Without `copies`, all nodes that match the selector. Otherwise the first of them
     ------------------------   -------------------------------------------------------------------------------------
     a holder disappears        It keeps its place for `--keep-grace`, a minute, so that a restart moves nothing. Then
                                the next node fetches a copy. It does so at once if a remaining holder says that the
-                               goal is *irreplaceable*: its last answer from upstream was not `Named`.
-    a chosen node fails        It keeps trying, but does not count, so the next node is chosen too.
+                               goal is *irreplaceable*: its last answer from upstream was not `Named`. If the only
+                               holder has gone, no node says so. A node that never saw the holder does not wait.
+    a chosen node fails        It keeps trying. Unless it has a copy, it does not count, and the next is chosen too.
     a node joins and is first  It fetches a copy. Only then is that of the last holder *spare*, and given up by rule 3.
     no node matches any more   The copies are spare, but by rule 3 one remains.
 
@@ -48,6 +49,9 @@ A failed one is repeated after 2 s, and then less and less often. First it asks 
     Deleted       404 for an image or one of its parts. As Unreachable, but asked only at every fifth interval.
     Refused       401 or 403; 404 for a model or a file, or for a private image on a node without a credential.
 
+If no node holds an image yet, the version to keep without upstream is the last one that any node has seen. For a file
+in an outage, `app.consent` names the kept version, so that counts as Named.
+
 Then it looks at its copy of that version (`rules.Copy`), and takes the `rules.next_step`:
 
     copy        Named      Unreachable       Deleted           Refused
@@ -60,7 +64,12 @@ Then it looks at its copy of that version (`rules.Copy`), and takes the `rules.n
 
 A copy is UNCHECKED after a start, and DOUBTFUL after a failure, an outage or a refusal. A DOWNLOAD uses peers too, but
 needs upstream's consent. The goal is then *ready* by rule 4, or else *failed*; after Refused it is always failed. No
-answer and no failure ever ends a holding.
+failure ends a holding. Kept content may take three quarters of the cache, and a goal that does not fit is failed.
+
+After each check, the node *secures* its copy: `app.consent` gives it the access to the repository that the other
+holders have, and says for whom the copy is ready. That is all clients, those of nodes with the holder's credential, or
+only credentials that upstream has accepted before. If it is none of them, the copy stays, but is *closed*: failed.
+Only a holder that has hashed and secured its copy can confirm it to one that wants to give its own up.
 
 When a holding ends
 -------------------
@@ -87,7 +96,8 @@ The modules
                    and `edits` says which entry replaces which
     attempts       `keeper` is the loop, and `fetcher` one attempt; `kinds` has images, models and files
     copies         `holdings` protects them, and `releases` gives them up
-    other nodes    `versions` asks holders, and `parts` upstream on their behalf; `overview` reports
+    other nodes    `versions` asks holders, and `parts` upstream on their behalf
+    reports        `overview` collects them, and `rows` combines them
     for consent    `repositories` says what is listed, and which nodes hold it
     no I/O         `rules` has the decisions, `goal` the state, and `formats` what is stored or sent
 """
