@@ -31,9 +31,17 @@ class Unreachable:
 
 @dataclass(frozen=True, slots=True)
 class Deleted:
-    """Upstream lacks an image or a part of it, or did so before its outage. `version` is by `version_to_keep`."""
+    """Upstream lacks an image or a part of it.
+
+    Attributes:
+        version: by `version_to_keep`.
+        is_confirmed: whether upstream has said so in this check. If not, it has had an outage since it did.
+        is_news: whether the previous answer was another.
+    """
 
     version: SeenVersion
+    is_confirmed: bool = True
+    is_news: bool = False
 
 
 @dataclass(frozen=True, slots=True)

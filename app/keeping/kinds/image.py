@@ -29,8 +29,6 @@ class KeptImage(KeptContent):
         self._copies = tools.copies
         self._versions = tools.versions
         self._list = tools.versions.list
-        self._said = Said.CONTENT
-        self._is_newly_deleted = False
 
     def _at(self, version: str) -> ImageReference:
         return replace(self._image, digest=Digest.parse(version))
@@ -79,11 +77,9 @@ class KeptImage(KeptContent):
             raise error
         if not may_be_lost or not await self._is_lost(version, is_missing=is_missing):
             return Refused(error, version)
-        self._said = Said.MISSING if is_missing else Said.NOTHING
         if not is_missing and not self._was_deleted(version):
             return Unreachable(version)
-        self._is_newly_deleted = not isinstance(progress.answer, Deleted)
-        return Deleted(version)
+        return Deleted(version, is_confirmed=is_missing, is_news=not isinstance(progress.answer, Deleted))
 
     async def _kept_versions(self, progress: Progress) -> list[SeenVersion]:
         digest = self._image.digest
@@ -162,8 +158,20 @@ class KeptImage(KeptContent):
     async def secure(self, held: Holding, answer: Answer, *, is_new: bool) -> Open | Closed:
         """See `KeptContent`."""
         is_irreplaceable = not isinstance(answer, Named) or self._list.is_irreplaceable(self.goal)
-        may_be_last = self._is_newly_deleted or (is_new and is_irreplaceable)
+        is_newly_deleted = isinstance(answer, Deleted) and answer.is_news
+        may_be_last = is_newly_deleted or (is_new and is_irreplaceable)
         parts = map(Digest.parse, held.parts)
         return await self._copies.secure_copy(
-            self._at(held.version).location, parts, self._said, may_be_last=may_be_last
+            self._at(held.version).location, parts, _said_in(answer), may_be_last=may_be_last
         )
+
+
+def _said_in(answer: Answer) -> Said:
+    """What upstream itself has said in this check."""
+    match answer:
+        case Named():
+            return Said.CONTENT
+        case Deleted(is_confirmed=True):
+            return Said.MISSING
+        case _:
+            return Said.NOTHING
