@@ -23,8 +23,8 @@ from app.doctor.health import Health
 from app.doctor.lookups import WatchedDns
 from app.hub.hub import open_hubs
 from app.keeping.build import Keeping
-from app.keeping.following import ReadLabels
 from app.keeping.holdings import Holdings, parts_of, stored_holdings
+from app.keeping.listing.following import ReadLabels
 from app.observability.copies import Copies
 from app.observability.history import History
 from app.observability.metrics import Metrics

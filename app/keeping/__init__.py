@@ -92,8 +92,7 @@ Its bytes then become ordinary cached content, which may be evicted.
 The modules
 -----------
 
-    the list       `entries` parses it, `following` reads it, `kept_list` makes goals of it, `placement` ranks nodes,
-                   and `edits` says which entry replaces which
+    the list       `listing` reads it, and decides which goals this node has
     attempts       `keeper` is the loop, and `fetcher` one attempt; `kinds` has images, models and files
     copies         `holdings` protects them, and `releases` gives them up
     other nodes    `versions` asks holders, and `parts` upstream on their behalf

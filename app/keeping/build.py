@@ -11,12 +11,12 @@ from app.calls.table import GOALS
 from app.concurrency.tasks import Tasks
 from app.consent.build import Consent
 from app.keeping.fetcher import Fetcher
-from app.keeping.following import ReadLabels, follow_file, follow_labels
 from app.keeping.goal import Goal
 from app.keeping.holdings import Holdings
 from app.keeping.keeper import Keeper
-from app.keeping.kept_list import KeptList
 from app.keeping.kinds import Tools, content_of
+from app.keeping.listing.following import ReadLabels, follow_file, follow_labels
+from app.keeping.listing.kept_list import KeptList
 from app.keeping.overview import Overview
 from app.keeping.releases import Releases
 from app.keeping.repositories import KeptRepositories, scope_of_entry

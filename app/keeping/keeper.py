@@ -15,7 +15,7 @@ from app.content.reference import ImageReference
 from app.errors import NotCached, PeerdError
 from app.keeping.formats import Statement
 from app.keeping.goal import Goal, Progress
-from app.keeping.kept_list import KeptList
+from app.keeping.listing.kept_list import KeptList
 from app.keeping.rules import Answer, Deleted, Named, Unreachable
 from app.preparing.layers import Unsuitable
 from app.preparing.unpacking import Owner, Unpacker

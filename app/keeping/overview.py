@@ -14,10 +14,10 @@ from app.consent.records import Records
 from app.content.digest import Digest
 from app.content.key import ContentKey
 from app.content.reference import ALL_FILES, FileReference, ImageReference, ModelReference, Reference
-from app.keeping.entries import ListEntry
 from app.keeping.formats import Holding, Statement, alias, id_of_goal
 from app.keeping.goal import Goal, Progress
 from app.keeping.keeper import Keeper
+from app.keeping.listing.entries import ListEntry
 from app.keeping.rows import row_of, waiting_for, with_replaced
 from app.keeping.versions import KeptVersions
 from app.observability.labels import is_shown

@@ -8,8 +8,8 @@ from typing import Literal
 from app.api.models import GoalRemark, GoalStatus
 from app.calls.documents import GoalReport, GoalReports, GoalState
 from app.consent.copies import Audience
-from app.keeping.entries import ListEntry
-from app.keeping.kept_list import KeptList
+from app.keeping.listing.entries import ListEntry
+from app.keeping.listing.kept_list import KeptList
 from app.operations.items import MISSING_NAMES_MAX
 
 _LATE = "it has not applied this list yet"

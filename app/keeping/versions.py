@@ -25,7 +25,7 @@ from app.content.reference import ImageReference
 from app.errors import BadRequest, ContentUnknown, PeerdError, SourceError
 from app.keeping.formats import Holding, Statement, ranked
 from app.keeping.goal import Goal
-from app.keeping.kept_list import KeptList
+from app.keeping.listing.kept_list import KeptList
 from app.keeping.parts import check_parts, digest_of
 from app.keeping.rules import SeenVersion
 from app.reading.manifests import Manifests

@@ -8,11 +8,11 @@ import pytest
 from app.cache.advertised import NO_LISTENER
 from app.cache.layout import Layout
 from app.calls.facts import Facts
-from app.keeping.entries import ListEntry, parse_list
 from app.keeping.formats import Holding, Statement
 from app.keeping.goal import Goal
 from app.keeping.holdings import Holdings
-from app.keeping.kept_list import KeptList
+from app.keeping.listing.entries import ListEntry, parse_list
+from app.keeping.listing.kept_list import KeptList
 
 
 def entries_of(text: str) -> tuple[ListEntry, ...]:

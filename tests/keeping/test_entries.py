@@ -4,7 +4,7 @@ import re
 
 import pytest
 
-from app.keeping.entries import parse_list
+from app.keeping.listing.entries import parse_list
 
 
 @pytest.mark.parametrize("text", ["", "cache-size: 1GiB", "keep-grace: 1m", "keep:", "keep: null", "keep: []"])

@@ -16,12 +16,12 @@ from app.content.names import Name, Resolution
 from app.content.reference import Selection, parse_reference
 from app.errors import UpstreamUnavailable
 from app.keeping import formats
-from app.keeping.entries import ListEntry, parse_list
 from app.keeping.formats import Holding, Statement
 from app.keeping.goal import Goal, Progress
 from app.keeping.holdings import Holdings, stored_holdings
 from app.keeping.keeper import Keeper
-from app.keeping.kept_list import KeptList
+from app.keeping.listing.entries import ListEntry, parse_list
+from app.keeping.listing.kept_list import KeptList
 from tests.support.virtual_time import in_virtual_time
 
 DIGEST = f"sha256:{'a' * 64}"

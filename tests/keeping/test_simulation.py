@@ -15,13 +15,13 @@ from app.calls.documents import GoalQuestion
 from app.calls.facts import SETTLE_SECONDS
 from app.concurrency.tasks import RESTART_SECONDS, Tasks
 from app.errors import ContentError
-from app.keeping.entries import ListEntry, parse_list
-from app.keeping.following import follow_labels
 from app.keeping.formats import Holding
 from app.keeping.goal import Goal, Progress
 from app.keeping.keeper import Keeper
-from app.keeping.kept_list import KeptList
-from app.keeping.placement import FAILING_MAX
+from app.keeping.listing.entries import ListEntry, parse_list
+from app.keeping.listing.following import follow_labels
+from app.keeping.listing.kept_list import KeptList
+from app.keeping.listing.placement import FAILING_MAX
 from app.keeping.releases import Releases
 from app.keeping.versions import KeptVersions
 from tests.support.seeds import SEED, sized

@@ -51,12 +51,12 @@ FAULTS = {
         3,
         {"list", "delete", "y"},
         ("keeping/rules.py", "return has_successor and (is_spare or ", "return is_spare or (has_successor and "),
-        ("keeping/kept_list.py", "len(self.holders(goal, version)", "len(self.holders(goal)"),
+        ("keeping/listing/kept_list.py", "len(self.holders(goal, version)", "len(self.holders(goal)"),
     ),
     "typo-voids-the-list": _fault(
         3,
         {"list", "delete", "typo"},
-        ("keeping/entries.py", "return tuple(entries),", "return () if faults else tuple(entries),"),
+        ("keeping/listing/entries.py", "return tuple(entries),", "return () if faults else tuple(entries),"),
     ),
     "kept-bytes-are-not-hashed": _fault(
         4,
@@ -101,10 +101,10 @@ FAULTS = {
         ("keeping/build.py", "holdings.follow_names(core.resolver.set_kept)", "pass"),
     ),
     "edit-is-a-removal": _fault(
-        3, {"list", "delete", "pin"}, ("keeping/kept_list.py", " if not self._heirs(one)}", "}")
+        3, {"list", "delete", "pin"}, ("keeping/listing/kept_list.py", " if not self._heirs(one)}", "}")
     ),
     "empty-file-is-a-list": _fault(
-        3, {"list", "delete", "empty_list"}, ("keeping/following.py", "if not text.strip() and", "if False and")
+        3, {"list", "delete", "empty_list"}, ("keeping/listing/following.py", "if not text.strip() and", "if False and")
     ),
     "refusal-covers-one-url": _fault(
         2, {"org/model", "revoke", "read"}, ("consent/grantees.py", "(within := subject.within) is None", "True")

@@ -301,7 +301,7 @@ _PURE_FUNCTIONS = (
     "app.cache.layout.Layout.consent",
     "app.cache.layout.Layout.name",
     "app.content.signatures._without",
-    "app.keeping.following.parse_list",
+    "app.keeping.listing.following.parse_list",
     "app.upstream.auth.credentials._parsed",
 )
 """All histories call these with the same few arguments, so their results are remembered."""

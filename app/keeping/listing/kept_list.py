@@ -9,12 +9,12 @@ from app.calls.facts import Facts
 from app.content.location import ManifestInRegistry
 from app.content.names import Name
 from app.content.reference import ImageReference, Reference
-from app.keeping.edits import Edits
-from app.keeping.entries import ListEntry
 from app.keeping.formats import Holding, Statement, changes_of, id_of_list, older_id_of_list, ranked
 from app.keeping.goal import Goal
 from app.keeping.holdings import Holdings, parts_of
-from app.keeping.placement import Placement, View
+from app.keeping.listing.edits import Edits
+from app.keeping.listing.entries import ListEntry
+from app.keeping.listing.placement import Placement, View
 
 SPREAD_SECONDS = 120.0
 """How long other nodes may take to see a changed list. The kubelet updates a ConfigMap about once a minute."""

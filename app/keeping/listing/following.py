@@ -6,8 +6,8 @@ from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from pathlib import Path
 
-from app.keeping.entries import parse_list
-from app.keeping.kept_list import KeptList
+from app.keeping.listing.entries import parse_list
+from app.keeping.listing.kept_list import KeptList
 from app.settings.loading import KEEP_KEY
 
 log = logging.getLogger(__name__)

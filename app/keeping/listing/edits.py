@@ -6,7 +6,7 @@ because a replaced version stays kept until all of them have a holder.
 
 from collections.abc import Callable, Collection, Mapping, Sequence
 
-from app.keeping.entries import ListEntry
+from app.keeping.listing.entries import ListEntry
 
 ByGoal = Mapping[str, Sequence[ListEntry]]
 """The entries of a list, by goal ID."""
