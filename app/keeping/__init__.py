@@ -66,8 +66,8 @@ A copy is UNCHECKED after a start, and DOUBTFUL after a failure, an outage or a 
 needs upstream's consent. The goal is then *ready* by rule 4, or else *failed*; after Refused it is always failed. No
 failure ends a holding. Kept content may take three quarters of the cache, and a goal that does not fit is failed.
 
-After each check, the node *secures* its copy: `app.consent` gives it the access to the repository that the other
-holders have, and says for whom the copy is ready. That is all clients, those of nodes with the holder's credential, or
+Unless Refused, the node then *secures* its copy: `app.consent` gives it the access list of the other holders,
+and says for whom the copy is ready. That is all clients, or those of nodes with the holder's credential, or else
 only credentials that upstream has accepted before. If it is none of them, the copy stays, but is *closed*: failed.
 Only a holder that has hashed and secured its copy can confirm it to one that wants to give its own up.
 
@@ -84,7 +84,8 @@ Its bytes then become ordinary cached content, which may be evicted.
     its entry has left the list  When its replacement has a holder, so a typo loses nothing. That is the entry of its
                                  repository which the same edit added; in doubt, and after a restart, all entries of its
                                  repository. At once if there is none. It also makes room as above, for any new version
-                                 of its repository. Never while the list is unreadable or has an invalid entry.
+                                 of its repository; a deleted one only for its replacement.
+                                 Never while the list is unreadable or has an invalid entry.
     it is spare                  When another holder has confirmed its copy.
     the disk is short            At once if upstream has all of it. In an outage, only if another holder confirms its
                                  copy. Never if upstream has deleted it or refuses this node.

@@ -50,7 +50,7 @@ class Tools:
 
 
 class KeptContent(ABC):
-    """The content of one goal. The defaults are for content that needs no consent beyond that of its download."""
+    """The content of one goal, on this node."""
 
     def __init__(self, goal: Goal, tools: Tools) -> None:
         self.goal = goal
