@@ -28,7 +28,7 @@ these states:
                  an error that a retry may avoid, such as a full disk        failed, and after a pause unpacking
                  this node can never unpack it (`Unsuitable`)                skipped
     ready        its snapshots are lost before the pull                      unpacking
-    any          it is tentative, and for 5 s no node has pulled it          given up
+    any          it is tentative, and no node has been pulling it for 5 s    given up
                  an hour has passed, or four newer ones wait for a pull      given up
 
 Its lease is deleted when it is given up, and when containerd has pulled it. A restart forgets all versions. Kept images
