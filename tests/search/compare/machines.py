@@ -23,7 +23,7 @@ from tests.containerd.network import Host, network
 from tests.containerd.releases import containerd_1, containerd_2
 from tests.search.compare.costs import Clock, running_clock
 from tests.search.compare.internet import HostWithNames, Internet, running_internet
-from tests.search.compare.records import Record, faults_of, is_recorded
+from tests.search.compare.records import Record, faults_of
 from tests.search.compare.sites import DOMAIN, HEADER, PASSWORDS, PREFIX, USER, Site, Traffic, etag_of
 from tests.search.compare.situations import MACHINES, Change, Pull, Runtime, Server, Situation
 from tests.support import made
@@ -115,20 +115,21 @@ class Machines:
         """The last of the results, with its records. The node may need a moment to see that a pull has ended."""
         *earlier, (number, result) = results.items()
         machine = situation.history[number].machine
-        known = sum(len(one.records) for place, one in earlier if situation.history[place].machine == machine)
-        is_expected = is_recorded(has_asked_node=has_asked_node, has_image=result.got is not None)
+        own = [one for place, one in earlier if situation.history[place].machine == machine]
+        known = sum(len(one.records) for one in own)
+        is_visible = has_asked_node or result.got not in (None, *(one.got for one in own))
         deadline = time.monotonic() + 4 * _REPORT_SECONDS_MAX  # The lease of another situation's pull keeps it open.
         while True:
             pulls = json.loads(self.nodes[machine].ask("/api/v1/pulls?limit=1000").body)["pulls"]
             records = [one for one in reversed(pulls) if one["registry"] == sites[0].name][known:]
             has_ended = bool(records) and all(one["state"] != "running" for one in records)
-            if has_ended or not is_expected or time.monotonic() > deadline:
+            if has_ended or not is_visible or time.monotonic() > deadline:
                 break
             time.sleep(0.5)
         images = {f"{site.role} {place}": one for site in sites for place, one in enumerate(site.versions, 1)}
         size = len(images[result.got].blobs[images[result.got].layers[0]]) if result.got else None
         is_first = not any(one.traffic.direct_layers or one.traffic.layer_bytes_to_nodes for _, one in earlier)
-        faults = faults_of(records, result.traffic, size, has_asked_node=has_asked_node, is_first_download=is_first)
+        faults = faults_of(records, result.traffic, size, is_visible=is_visible, is_first_download=is_first)
         return replace(result, records=records, record_faults=list(faults))
 
     def _reported(self, machine: str, registry: str, expected: int) -> int:

@@ -8,21 +8,17 @@ from tests.search.compare.sites import Traffic
 Record = dict[str, Any]
 
 
-def is_recorded(*, has_asked_node: bool, has_image: bool) -> bool:
-    """A node cannot know of a pull that neither asks it nor stores an image."""
-    return has_asked_node or has_image
-
-
 def faults_of(
-    records: Sequence[Record], traffic: Traffic, size: int | None, *, has_asked_node: bool, is_first_download: bool
+    records: Sequence[Record], traffic: Traffic, size: int | None, *, is_visible: bool, is_first_download: bool
 ) -> Iterator[str]:
     """What is wrong with the new records of a pull's machine.
 
     Args:
         size: of the image's only layer; None if the pull has failed.
+        is_visible: whether it has asked the node, or brought a new image. A node cannot know of any other pull.
         is_first_download: whether no server had sent a layer before, so that no machine can have had one.
     """
-    expected = 1 if is_recorded(has_asked_node=has_asked_node, has_image=size is not None) else 0
+    expected = 1 if is_visible else 0
     if len(records) != expected:
         yield f"expected {expected} records"
         return
