@@ -4,10 +4,11 @@ import asyncio
 import logging
 import time
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
-from contextlib import asynccontextmanager, contextmanager
+from contextlib import asynccontextmanager, contextmanager, suppress
 
 from app.concurrency.tasks import Tasks
 from app.containerd.store import ContainerdStore
+from app.containerd.store.api import ContainerdUnavailable
 from app.containerd.store.pulls import StoredImage
 from app.content.byte_range import ByteRange
 from app.content.location import BlobInRegistry, ManifestInRegistry
@@ -140,8 +141,9 @@ class Pulls:
         while True:
             await self._is_busy.wait()
             now = time.time()  # Before the call: a pull that begins meanwhile has its lease in no list.
-            if self._tracker.check(await self._store.pull_leases(), now):
-                self._store.list_soon()
+            with suppress(ContainerdUnavailable):  # A containerd that is too slow to answer may still be pulling.
+                if self._tracker.check(await self._store.pull_leases(), now):
+                    self._store.list_soon()
             await asyncio.sleep(CHECK_SECONDS)
 
     def _ended(self, pull: Pull) -> None:

@@ -16,7 +16,7 @@ import os
 import time
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import Executor
-from contextlib import aclosing, asynccontextmanager, contextmanager, suppress
+from contextlib import aclosing, asynccontextmanager, contextmanager
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Self
@@ -101,7 +101,6 @@ class ContainerdStore:
         self._content_dir = settings.containerd_content_dir
         self._followers: list[Callable[[Change], None]] = []
         self._image_followers: dict[PullFinder, Callable[[Sequence[StoredImage], float], None]] = {}
-        self._pull_leases: list[float] = []
         self._on_listed = on_listed
         self.unmirrored: Sequence[Unmirrored] = ()
         self._timing = timing or Timing()
@@ -148,12 +147,8 @@ class ContainerdStore:
         self._events.notify()
 
     async def pull_leases(self) -> list[float] | None:
-        """See `ContainerdApi.pull_leases`. None if there is no connection, and an old answer if it is only slow."""
-        if self._api is None:
-            return None
-        with suppress(ContainerdUnavailable):
-            self._pull_leases = await self._api.pull_leases()
-        return self._pull_leases
+        """See `ContainerdApi.pull_leases`. None if there is no connection."""
+        return None if self._api is None else await self._api.pull_leases()
 
     @asynccontextmanager
     async def running(self) -> AsyncIterator[Self]:
