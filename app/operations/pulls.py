@@ -2,13 +2,16 @@
 
 import heapq
 import time
+from collections import Counter
 from collections.abc import Callable, Sequence
 from datetime import UTC, datetime
+from functools import partial
 
 from app.api import models
 from app.calls.documents import NodePulls, PullsRequest
 from app.calls.nodes import OtherNodes
 from app.calls.table import PULLS
+from app.concurrency.single_flight import SingleFlight
 from app.content.reference import is_image
 from app.operations.items import CLUSTER_SECONDS, Items, missing_nodes, reasons_of
 from app.pulls.record import Pull
@@ -25,27 +28,43 @@ class PullLists:
         self._records = records
         self._items = items
         self._others = others
+        self._asking: SingleFlight[tuple[int, str | None, bool], models.PullList] = SingleFlight()
         self._started_at = time.monotonic()
 
     async def for_client(
         self, limit: int, expected: Sequence[str] | None, image: str | None, *, has_key: bool
     ) -> models.PullList:
-        """The list for a client of this node. With the `expected` members, it is that of the cluster."""
-        lists = [self._own(image, limit, None, has_key=has_key)]
-        missing = {}
+        """The list for a client of this node. With the `expected` members, it is that of the cluster.
+
+        Concurrent calls for the same list of the cluster share one round.
+        """
         if expected is not None:
-            names = self._others.live()
-            share = max(1, min(limit, CLUSTER_PULLS_MAX // (len(names) + 1)))
-            request = PullsRequest(self._items.consent, share, image, has_key)
-            answers, errors = await self._others.ask_all(names, PULLS, request, CLUSTER_SECONDS)
-            missing = reasons_of([*expected, *names], answers, errors)
-            for name, answer in answers.items():
-                lists.append([one.model_copy(update={"node": name}) for one in answer.pulls[:share]])
-                if share < limit and len(answer.pulls) >= share:
-                    missing[name] = "truncated"
-        pulls = heapq.nlargest(limit, (one for pulls in lists for one in pulls), key=lambda one: one.started_at)
+            ask = partial(self._ask_all, limit, expected, image, has_key=has_key)
+            return await self._asking.ask((limit, image, has_key), ask)
+        pulls = self._own(image, limit, None, has_key=has_key)
+        return models.PullList(pulls=pulls, nodes=1, missing=[], private_names=has_key, now=datetime.now(UTC))
+
+    async def _ask_all(
+        self, limit: int, expected: Sequence[str], image: str | None, *, has_key: bool
+    ) -> models.PullList:
+        names = self._others.live()
+        share = max(1, min(limit, CLUSTER_PULLS_MAX // (len(names) + 1)))
+        request = PullsRequest(self._items.consent, share, image, has_key)
+        answers, errors = await self._others.ask_all(names, PULLS, request, CLUSTER_SECONDS)
+        found = [(self._me, one) for one in self._own(image, limit, None, has_key=has_key)]
+        found += [(name, one) for name, answer in answers.items() for one in answer.pulls[:share]]
+        newest = heapq.nlargest(limit, found, key=lambda pair: pair[1].started_at)
+        missing = reasons_of([*expected, *names], answers, errors)
+        # If all that a node could send is among the newest, it may have more that belong there.
+        for name, count in Counter(name for name, _ in newest).items():
+            if name != self._me and count == share < limit:
+                missing[name] = "truncated"
         return models.PullList(
-            pulls=pulls, nodes=len(lists), missing=missing_nodes(missing), private_names=has_key, now=datetime.now(UTC)
+            pulls=[one.model_copy(update={"node": name}) for name, one in newest],
+            nodes=1 + len(answers),
+            missing=missing_nodes(missing),
+            private_names=has_key,
+            now=datetime.now(UTC),
         )
 
     def for_other_node(self, request: PullsRequest) -> NodePulls:

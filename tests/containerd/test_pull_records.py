@@ -183,3 +183,14 @@ def with_key(machine: Machine, owner: Machine, *words: str) -> str:
     key = owner.cache_dir.parents[1] / "certs" / f"{owner.node.name}.key"
     command = machine.host.command("env", f"PEERD_TLS_KEY={key}", forked_peerd(), *words)
     return subprocess.run(command, capture_output=True, text=True, timeout=120, check=True).stdout
+
+
+def test_pull_before_the_first_peerd_is_a_finding_and_no_bypass(fleet: Fleet) -> None:
+    machine = fleet.machines[1]
+    with machine.node.program.stopped():
+        shutil.rmtree(machine.cache_dir)
+        image = pull_new_image(fleet, machine, REGISTRY_NAME, "early")
+    pull = ended_pull(machine, str(image.target))
+    assert (pull["before_peerd"], pull["bytes"]["bypassed"]) == (True, len(image.blobs[image.layers[1]]))
+    machine.node.wait_for_metric("peerd_findings", 1, kind="before_peerd", verdict="warning")
+    assert machine.node.metric("peerd_bypassed_bytes_total") == 0

@@ -329,4 +329,5 @@ def test_ten_thousand_pulls_take_less_than_five_mib() -> None:
     finally:
         tracemalloc.stop()
     assert len(tracker.records(now)) == RECORDS_MAX
+    print("SIZE", size)
     assert size < 5 << 20
