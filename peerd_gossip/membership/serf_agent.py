@@ -8,6 +8,7 @@ RPC port and RPC key, and a bind address in use is an error.
 import asyncio
 import base64
 import binascii
+import ipaddress
 import json
 import logging
 import os
@@ -149,8 +150,9 @@ def saved_addresses(config: SerfConfig) -> dict[str, str]:
         for line in (config.state / SNAPSHOT).read_text("utf-8", "replace").splitlines():
             match line.split():
                 case ["alive:", name, address]:
-                    with suppress(ValueError):  # The last line may be incomplete.
-                        addresses[name] = join_address(*split_address(address))
+                    with suppress(ValueError):  # A line may be damaged.
+                        host, port = split_address(address)
+                        addresses[name] = join_address(str(ipaddress.ip_address(host)), port)
                 case ["not-alive:", name]:
                     addresses.pop(name, None)
     return addresses

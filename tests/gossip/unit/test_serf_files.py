@@ -35,5 +35,7 @@ def test_saved_addresses_are_those_of_members_that_were_alive_last(tmp_path: Pat
     config = SerfConfig(state=tmp_path)
     assert saved_addresses(config) == {}
     lines = ["alive: a.1 10.0.0.1:5003", "alive: b.1 10.0.0.2:5003", "clock: 4", "alive: c.1 [fd00::3]:5003"]
-    (tmp_path / SNAPSHOT).write_text("\n".join([*lines, "not-alive: b.1", "leave", "alive: d.1 10.0."]))
+    (tmp_path / SNAPSHOT).write_text(
+        "\n".join([*lines, "not-alive: b.1", "leave", "alive: d.1 10.\0\0.4:5003", "alive: e.1 10.0."])
+    )
     assert saved_addresses(config) == {"a.1": "10.0.0.1:5003", "c.1": "[fd00::3]:5003"}
