@@ -93,7 +93,7 @@ async def running(
         app = application(node)
         for_clients = node.shortcut.in_front_of(app, answer_error)
         if (gossip := base.gossip) is not None:
-            for_clients = FirstRequests(for_clients, lambda: gossip.is_informed)
+            for_clients = FirstRequests(for_clients, lambda: gossip.informed_at)
         logged = RequestLog(for_clients, node=settings.node_name)
         stack.push_async_callback(listeners.drain)
         if for_peers is not None:

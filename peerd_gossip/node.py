@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import dataclasses
 import logging
+import math
 import random
 import time
 from collections import Counter
@@ -31,7 +32,7 @@ log = logging.getLogger(__name__)
 WATCH_QUEUE_MAX = 10_000
 LEAVE_S_MAX = 1.5  # to send farewells
 PURGE_S = 60.0
-FILTER_S = 1.5
+FILTER_S = 2.0
 """If no filter arrives for this time, the missing ones are not about to: their members have just died, or cannot be
 reached. It covers several push/pulls, and the second that Serf needs to tell a thousand members of a new one."""
 NAMED_MAX = 20
@@ -138,15 +139,15 @@ class Gossip:
         return self._roster.me
 
     @property
-    def is_informed(self) -> bool:
-        """Whether `holders` knows what can be known for now.
+    def informed_at(self) -> float:
+        """The time of the clock until which `holders` is worth waiting for. It changes with each event.
 
-        False during the first search for members, and while the filters of live members are arriving.
+        It is in the future during the first search for members, and while the filters of live members are arriving.
+        Once that search has ended and all filters are here, it is minus infinity.
         """
-        if self._discovery is not None and self._discovery.is_searching:
-            return False
         self._apply_changes()
-        return not self._replica.missing or self._clock() >= self._filters_due_until
+        searching_until = -math.inf if self._discovery is None else self._discovery.searching_until
+        return max(searching_until, self._filters_due_until if self._replica.missing else -math.inf)
 
     @property
     def is_alone(self) -> bool:

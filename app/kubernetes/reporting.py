@@ -210,7 +210,7 @@ def _facts(node: Node) -> NodeState:
         mirror_fault=mirror_fault,
         unmirrored=unmirrored,
         unmirrored_text=text,
-        is_informed=gossip.is_informed,
+        is_informed=gossip.informed_at <= time.monotonic(),
         is_alone=gossip.is_alone,
     )
 

@@ -58,8 +58,9 @@ If a node is new
 ----------------
 
 Its view is empty, so it would ask upstream for everything. Therefore its first requests wait until gossip has searched
-for members and their filters have arrived, for 3 s at most. A node that finds nobody does not wait. The others may
-learn of it later than it asks them: they then look for new members at once, and hold its request for up to a second.
+for members and their filters have arrived: for 3 s at most, and up to 10 s if the node is short of CPU time. A node
+that finds no other does not wait. The others may learn of it later than it asks them. They then look for new members at
+once, and hold its request for up to a second.
 
 The modules
 -----------

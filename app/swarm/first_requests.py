@@ -12,30 +12,41 @@ from app.server.messages import App, Message, Receive, Send
 from app.server.restricted import OPERATIONS
 
 INFORMED_WITHIN_SECONDS = 3.0
-"""From the moment at which the node begins to serve. No request waits beyond that."""
+"""From the moment at which the node begins to serve."""
+
+LATE_SECONDS_MAX = 7.0
+"""A new machine is busy, and a node that is short of CPU time gets its filters later. So all limits grow by the time
+for which this node's timers were late, up to this much."""
 
 _POLL_SECONDS = 0.01
 
 
 class FirstRequests:
-    """ASGI middleware. Probes and metrics never wait, and once `is_informed` has been true, nothing does."""
+    """ASGI middleware. Probes and metrics never wait, and after the first request has passed, nothing does.
 
-    def __init__(self, app: App, is_informed: Callable[[], bool], clock: Callable[[], float] = time.monotonic) -> None:
+    `informed_at` returns `Gossip.informed_at`, by the same clock.
+    """
+
+    def __init__(self, app: App, informed_at: Callable[[], float], clock: Callable[[], float] = time.monotonic) -> None:
         self._app = app
-        self._is_informed = is_informed
+        self._informed_at = informed_at
         self._clock = clock
         self._deadline = clock() + INFORMED_WITHIN_SECONDS
+        self._late_seconds = 0.0
+        self._polling = asyncio.Lock()
         self._is_open = False
 
     async def __call__(self, scope: Message, receive: Receive, send: Send) -> None:
         """Handle a request."""
         if not self._is_open and scope["path"] not in OPERATIONS:
-            await self._wait()
+            async with self._polling:
+                await self._wait()
         await self._app(scope, receive, send)
 
     async def _wait(self) -> None:
-        while not self._is_open and self._clock() < self._deadline:
-            if self._is_informed():
-                break
-            await asyncio.sleep(_POLL_SECONDS)
-        self._is_open = True
+        while not self._is_open:
+            now = self._clock()
+            self._is_open = now >= min(self._informed_at(), self._deadline) + min(self._late_seconds, LATE_SECONDS_MAX)
+            if not self._is_open:
+                await asyncio.sleep(_POLL_SECONDS)
+                self._late_seconds += max(0.0, self._clock() - now - 2 * _POLL_SECONDS)

@@ -49,8 +49,8 @@ class Discovery(Protocol):
     """What an engine can offer in addition, so that a new member is useful sooner. Both engines here do."""
 
     @property
-    def is_searching(self) -> bool:
-        """Whether the first search for members is still running, and may report some in a moment."""
+    def searching_until(self) -> float:
+        """Until when to wait for the first search, by the clock of `Gossip`. Minus infinity once it has ended."""
 
     @property
     def has_searched_list(self) -> bool:

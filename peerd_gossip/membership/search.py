@@ -7,6 +7,7 @@ It dials a few times as many addresses as there are for each live one, and cover
 
 import asyncio
 import logging
+import math
 import os
 import socket
 from collections.abc import Awaitable, Callable, Iterator, Sequence
@@ -130,7 +131,7 @@ class ListedAddresses:
     def __init__(self, listed: Sequence[str], clock: Callable[[], float]) -> None:
         self._addresses: dict[tuple[str, int], list[str]] = {split_address(one): [] for one in listed}
         self._clock = clock
-        self._asked_at: float | None = None
+        self._due_at = math.inf
         self._logged: set[str] = set()  # hosts whose failure has been logged
         self._unanswered = set(self._addresses)
 
@@ -144,17 +145,17 @@ class ListedAddresses:
         return not self._unanswered
 
     @property
-    def is_overdue(self) -> bool:
-        """Whether a query has been running for more than NAME_S."""
-        return self._asked_at is not None and self._clock() - self._asked_at > NAME_S
+    def due_at(self) -> float:
+        """Until when it is worth waiting for the query that is running; infinite if none is."""
+        return self._due_at
 
     async def resolve(self) -> None:
         """Resolve all names again. Without a name server, this can take a minute."""
-        self._asked_at = self._clock()
+        self._due_at = self._clock() + NAME_S
         try:
             await asyncio.gather(*(self._resolve(host, port) for host, port in self._addresses))
         finally:
-            self._asked_at = None
+            self._due_at = math.inf
 
     async def _resolve(self, host: str, port: int) -> None:
         try:

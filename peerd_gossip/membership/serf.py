@@ -110,9 +110,9 @@ class SerfMembership:
         self._sync_now.set()
 
     @property
-    def is_searching(self) -> bool:
+    def searching_until(self) -> float:
         """See `Discovery`."""
-        return not self._nodes.attempts and not self._nodes.listed.is_overdue
+        return -math.inf if self._nodes.attempts else self._nodes.listed.due_at
 
     @property
     def has_searched_list(self) -> bool:
@@ -317,12 +317,16 @@ class SerfMembership:
             if seen.address and member.id != me.id:
                 self._addresses[seen.name] = join_address(seen.address, seen.port)
             report(member, MemberState.ALIVE)
-            return
-        known = self._members.pop(seen.name, None) if seen.status != "leaving" else None
+        elif seen.status != "leaving":
+            self._report_gone(seen, me, report)
+
+    def _report_gone(self, seen: SerfMember, me: Member, report: Report) -> None:
+        known = self._members.pop(seen.name, None)
         if known == me:
             self._sync_now.set()  # Our agent has lost our tags.
         elif known is not None and seen.status == "failed":
-            self._lost[join_address(seen.address, seen.port)] = None
+            if seen.name in self._addresses:
+                self._lost[self._addresses[seen.name]] = None
             report(known, MemberState.FAILED)
         elif known is not None:
             report(known, MemberState.LEFT)  # Also if the agent is alive without tags: peerd has left, and it stays.

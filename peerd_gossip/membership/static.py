@@ -107,9 +107,9 @@ class StaticMembership:
                 self._tasks = None
 
     @property
-    def is_searching(self) -> bool:
+    def searching_until(self) -> float:
         """See `Discovery`."""
-        return not self._has_searched and not self._listed.is_overdue
+        return -math.inf if self._has_searched else self._listed.due_at
 
     @property
     def has_searched_list(self) -> bool:

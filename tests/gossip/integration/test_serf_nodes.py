@@ -7,6 +7,7 @@ import base64
 import contextlib
 import itertools
 import json
+import math
 import os
 import random
 import re
@@ -139,8 +140,8 @@ async def test_agent_joins_only_live_addresses_at_its_start_and_after_a_restart(
     async with node(seed, name="a") as a:
         a.advertise([BLOB])
         async with node(host, *dead, seed, name="b") as b:
-            assert not b.is_informed
-            await until(lambda: b.holders(BLOB) == [a.me] and b.is_informed)
+            assert b.informed_at > time.monotonic()
+            await until(lambda: b.holders(BLOB) == [a.me] and b.informed_at == -math.inf)
             await until(lambda: joins(caplog) == [f"{seed}:7946"])
             [pid] = agents_at(host)
             os.kill(pid, signal.SIGKILL)

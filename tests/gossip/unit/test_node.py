@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import math
 import random
 from types import SimpleNamespace
 
@@ -59,12 +60,16 @@ class NewNode:
 
     def __init__(self, *others: Member) -> None:
         self.clock = Clock()
-        self.engine = SimpleNamespace(is_searching=False, has_searched_list=True, expect_member=lambda: None)
+        self.engine = SimpleNamespace(searching_until=-math.inf, has_searched_list=True, expect_member=lambda: None)
         self.engine.is_still_here = lambda _member: None
         config = GossipConfig(Member("me", 1, "127.0.0.1:1", "127.0.0.1:2"), "127.0.0.1:0")
         self.gossip = Gossip(config, self.engine, self.clock, random.Random(1))
         for other in others:
             self.gossip._report(other, MemberState.ALIVE)
+
+    @property
+    def is_informed(self) -> bool:
+        return self.gossip.informed_at <= self.clock()
 
     def receive_filter(self, member: Member) -> None:
         self.gossip.on_message(Answer(filters=(image_of(Stamp(member.id, 1, 0), [], 10),)), member.id)
@@ -73,17 +78,17 @@ class NewNode:
 
 def test_lone_node_is_informed_when_its_search_has_ended() -> None:
     node = NewNode()
-    assert (node.gossip.is_informed, node.gossip.is_alone) == (True, True)
-    node.engine.is_searching, node.engine.has_searched_list = True, False
-    assert (node.gossip.is_informed, node.gossip.is_alone) == (False, False)
+    assert (node.is_informed, node.gossip.is_alone) == (True, True)
+    node.engine.searching_until, node.engine.has_searched_list = math.inf, False
+    assert (node.is_informed, node.gossip.is_alone) == (False, False)
 
 
 def test_node_is_informed_when_it_has_all_filters() -> None:
     node = NewNode(*members(2))
     for member in members(2):
-        assert not node.gossip.is_informed
+        assert not node.is_informed
         node.receive_filter(member)
-    assert (node.gossip.is_informed, node.gossip.is_alone) == (True, False)
+    assert (node.is_informed, node.gossip.is_alone) == (True, False)
 
 
 def test_filter_of_a_dead_member_is_awaited_only_while_others_arrive() -> None:
@@ -91,7 +96,7 @@ def test_filter_of_a_dead_member_is_awaited_only_while_others_arrive() -> None:
     node = NewNode(*others)
     for member in live:
         node.clock.now += 0.9 * FILTER_S
-        assert not node.gossip.is_informed
+        assert not node.is_informed
         node.receive_filter(member)
     node.clock.now += FILTER_S
-    assert node.gossip.is_informed
+    assert node.is_informed

@@ -120,12 +120,10 @@ async def test_name_that_cannot_be_resolved_keeps_its_addresses(
 
 
 @in_virtual_time
-async def test_query_without_an_answer_is_soon_overdue(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_query_without_an_answer_is_not_awaited_for_long(monkeypatch: pytest.MonkeyPatch) -> None:
     fail_to_resolve(monkeypatch, socket.EAI_AGAIN, after_s=30.0)
     listed = ListedAddresses(["peerd.test:1"], now)
     resolving = asyncio.create_task(listed.resolve())
-    await asyncio.sleep(NAME_S / 2)
-    assert not listed.is_overdue
-    await asyncio.sleep(NAME_S)
-    assert listed.is_overdue
+    await asyncio.sleep(1)
+    assert listed.due_at == NAME_S
     await resolving

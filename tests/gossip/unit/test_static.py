@@ -181,7 +181,7 @@ async def test_dead_addresses_do_not_delay_the_first_members(monkeypatch: pytest
     live = net.add(2)
     net.names["peerd.test"] = [f"10.1.0.{number}" for number in range(200)]
     async with net.running():
-        assert net.membership.is_searching
+        assert net.membership.searching_until > net.loop.time()
         await asyncio.sleep(0.5)
         assert [net.states(member) for member in live] == [[MemberState.ALIVE]] * 2
         await asyncio.sleep(0.5)

@@ -138,7 +138,7 @@ def _ask(connection: Any, *request: Any, silence_seconds: float, until: float) -
 class Gossip:
     """Keys reach the other nodes with a delay, and it takes longer until they notice that a node has gone."""
 
-    is_informed = True
+    informed_at = 0.0
 
     def __init__(self, process: Process) -> None:
         self.me = Member(process.machine.name, int(time.time() * 1000), "127.0.0.1:5001", "127.0.0.1:5002")
