@@ -144,7 +144,7 @@ class Answers:
         """Upstream has sent something else than the content. That refuses a credential, unless holders get it too."""
         if identity == ANONYMOUS:
             return
-        if self.policy.uses_records and await self.ledger.holders.all_get_page(subject.repository):
+        if self.policy.uses_records and await self.ledger.is_maintenance(subject, identity):
             return
         await self._take_back(subject, authority, identity, error)
         self.memory.put(subject, identity, anew(error), requested_at=self.clock())

@@ -278,12 +278,12 @@ class Holders:
 
     # Telling a maintenance page from a login page
 
-    async def all_get_page(self, scope: Name) -> bool:
-        """Whether upstream now sends a page in place of kept content to the holders too, with their own credential."""
+    async def all_get_page(self, scope: Name) -> bool | None:
+        """Whether upstream now sends the holders' own credential a page in place of content; None if none can tell."""
         holders = self.names(scope)[:HOLDERS_ASKED_MAX]
         checks = (self.gets_page(scope) if name == self._me else self._calls.gets_page(name, scope) for name in holders)
-        found = await asyncio.gather(*checks)
-        return True in found and False not in found
+        found = [one for one in await asyncio.gather(*checks) if one is not None]
+        return all(found) if found else None
 
     async def gets_page(self, scope: Name) -> bool | None:
         """The other side of `HolderCalls.gets_page`."""

@@ -98,6 +98,16 @@ class Ledger:
         report, _ = await asyncio.gather(self.report(key, scope, host), self.holders.consult(scope))
         return report.scope.is_refused or self.record(scope).is_refused
 
+    async def is_maintenance(self, subject: Subject[Any], identity: Identity) -> bool:
+        """Whether holders get a page too, so that the one which a credential has got does not refuse it."""
+        if (found := await self.holders.all_get_page(subject.repository)) is not None:
+            return found
+        if not identity.is_lasting:
+            return False
+        # If it is their own password, this page is the answer that they have not got in time.
+        grantees = await self._names.of(subject, identity, is_accepted=True)
+        return grantees.presented in (await self.holders.consult(subject.scope)).grantees(Note.HOLDER)
+
     async def is_shared_with_host(self, key: ContentKey, scope: Name, host: str, size: int | None) -> bool:
         """Whether the host's consent counts for the cluster's copy. Other nodes are asked if this one cannot tell."""
         if self._records.report(key, scope, host).is_shared_with_host(size):

@@ -29,7 +29,7 @@ from app.errors import BadRequest, SourceLied, UpstreamUnavailable
 from app.hub.formats import LISTING_TYPE, RESPONSE_TYPE, Kind, name_of, revision_of
 from app.hub.listing import ListedFile, Listing, commit_in
 from app.hub.response import HEAD_BYTES_MAX, HubRefused, HubResponse, Streamed
-from app.hub.source import HubSource, Unlisted
+from app.hub.source import HubSource, NotAList, Unlisted
 from app.hub.target import Target, parse_target
 from app.reading.build import Core
 from app.reading.documents import Documents, bytes_of
@@ -196,6 +196,8 @@ class HubMemory:
             try:
                 listing = await self._source.listing(tree, credential)
             except Unlisted as error:
+                if isinstance(error, NotAList) and await self._was_listed(tree):
+                    raise SourceLied(f"{error}, although it was one before") from error
                 self._unlisted[request_hash] = type(error)
                 raise
             data = listing.to_bytes()
@@ -208,6 +210,11 @@ class HubMemory:
         name = self._name("listing", tree, is_private=is_private)
         request = HubRequest(self._source.url, str(tree), "listing")
         return await self._resolve(name, request, credential, ask, delegate, usable, self._ttl_seconds)
+
+    async def _was_listed(self, tree: Target) -> bool:
+        """Whether a node has got the listing of a commit. Then the hub has lists, and any other page is an outage."""
+        known = [await self.last_listing(tree, is_private=is_private) for is_private in (False, True)]
+        return any(one is not None and one.media_type == LISTING_TYPE for one in known)
 
     # Single responses
 

@@ -34,6 +34,10 @@ class NeedsNoToken(Unlisted, Inconclusive):
     """The hub gives a repository to all clients, so its consent says nothing about a token."""
 
 
+class NotAList(Unlisted):
+    """The hub has sent something else with status 200. It may have no lists, or be in maintenance."""
+
+
 class HubSource:
     """The hub at one URL.
 
@@ -97,7 +101,7 @@ class HubSource:
                 listing = listing + Listing(parsed(response.body))
                 size = size + len(response.body)
             except ValueError as error:
-                raise Unlisted(f"{tree} is not a list of files") from error
+                raise NotAList(f"{tree} is not a list of files") from error
             if not is_checked and listing.sample is not None:
                 await self._check_access(tree.file(listing.sample.path), authorization)
                 is_checked = True

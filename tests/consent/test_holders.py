@@ -289,6 +289,19 @@ async def test_page_is_a_refusal_unless_holders_get_one_too(cluster: Cluster) ->
         assert await cluster.visit(ALICE) is bool(holder.kept.is_page)
 
 
+@in_cluster
+async def test_page_for_the_holders_password_is_an_outage_even_if_they_cannot_check(cluster: Cluster) -> None:
+    holder = await cluster.holder(MONDAY)
+    assert await pulls(holder)
+    assert await secure(holder, Said.CONTENT) == Open(Audience.NODES)
+    cluster.accept(TUESDAY)
+    other = await cluster.node(credential=TUESDAY)
+    assert await pulls(other)
+    cluster.accept()
+    cluster.registry.failure = SourceLied("text/html")
+    assert [await pulls(one) for one in (holder, await cluster.node(credential=MONDAY), other)] == [True, True, False]
+
+
 # The nodes' own credential
 
 

@@ -54,9 +54,12 @@ def test_maintenance_page_is_an_outage_for_a_kept_image(holder: LocalNode, world
 def test_token_loads_a_later_commit_during_a_maintenance(holder: LocalNode, world: World) -> None:
     weights = world.models["gated"]
     assert holder.ask(WEIGHTS, headers={"Authorization": POD}).body == weights
-    commit = world.hub.repositories["org/gated"].push({"model.bin": weights, "README.md": made.content("card", 100)})
+    card = made.content("card", 100)
+    commit = world.hub.repositories["org/gated"].push({"model.bin": weights, "README.md": card})
     wait_until(lambda: commit in ready_versions(holder), "keeping the new commit")
     world.hub.failing = 200
     replies = [holder.ask(WEIGHTS, headers={"Authorization": one}) for one in (POD, WRONG_TOKEN)]
     assert [one.body == weights for one in replies] == [True, False]
     assert replies[0].headers["x-repo-commit"] == commit
+    # Clients request all further files by the commit.
+    assert holder.ask(f"/hf/org/gated/resolve/{commit}/README.md", headers={"Authorization": POD}).body == card
