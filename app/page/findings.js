@@ -2,25 +2,18 @@
 
 import { byId, make, renew, setText } from "./dom.js";
 import { bytes, names } from "./format.js";
+import { poll } from "./live.js";
 
 const PAUSE_MS = 5000;
-const PAUSE_MS_PER_NODE = 50;
 
 // `onReport` is called with each report.
-export async function findings(onReport) {
-  let nodes = 0;
-  try {
-    const answer = document.hidden ? null : await fetch("api/v1/findings");
-    if (answer?.ok) {
-      const report = await answer.json();
-      nodes = report.nodes;
-      show(report);
-      onReport(report);
-    }
-  } catch {
-    // The node is unreachable, as the top of the page shows.
-  }
-  setTimeout(() => findings(onReport), Math.max(PAUSE_MS, nodes * PAUSE_MS_PER_NODE));
+export function findings(onReport) {
+  poll(PAUSE_MS, async (ask) => {
+    const report = await ask("api/v1/findings");
+    show(report);
+    onReport(report);
+    return report.nodes;
+  });
 }
 
 function show(report) {

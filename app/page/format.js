@@ -30,9 +30,12 @@ export function duration(seconds) {
   return rest > 0 && seconds >= 60 ? `${whole} ${unit} ${rest} ${next[1]}` : `${whole} ${unit}`;
 }
 
+// The time of a pull, for which tenths matter.
+export const seconds = (count) => (count < 9.95 ? `${count.toFixed(1)} s` : duration(Math.round(count)));
+
 export function ago(instant, now = Date.now()) {
-  const seconds = (now - Date.parse(instant)) / 1000;
-  return seconds < 2 ? "now" : `${duration(seconds)} ago`;
+  const age = (now - Date.parse(instant)) / 1000;
+  return age < 2 ? "now" : `${duration(age)} ago`;
 }
 
 // The first digits of a digest, a key or a commit are enough.
@@ -41,7 +44,11 @@ export function shortKey(key) {
 }
 
 // The name in all tables. The API names files with their scheme in some lists, and without it in others.
-export const shortName = (name) => shortKey(name).replace(/^https?:\/\//, "");
+// Control characters could hide a part of it, or reverse the text around it.
+export const shortName = (name) => shortKey(name).replace(/^https?:\/\//, "").replace(/[\p{Cc}\p{Cf}\p{Zl}\p{Zp}]/gu, "\ufffd");
+
+// Clouds name their machines like hosts, such as ip-10-0-0-7.eu-central-1.compute.internal.
+export const shortNode = (name) => name.replace(/^([^.]*[a-z][^.]*)(\.[^.]+){2,}$/, "$1");
 
 export const plural = (count, one, many = `${one}s`) => `${count} ${count === 1 ? one : many}`;
 

@@ -2,6 +2,7 @@
 
 import { byId, make, renew, setText } from "./dom.js";
 import { bytes, names, shortName } from "./format.js";
+import { poll } from "./live.js";
 
 const PAUSE_MS = 3000;
 const AUDIENCES = {
@@ -10,14 +11,8 @@ const AUDIENCES = {
   accepted: "ready for credentials accepted before",
 };
 
-export async function goals() {
-  try {
-    const answer = document.hidden ? null : await fetch("api/v1/goals");
-    if (answer?.ok) show(await answer.json());
-  } catch {
-    // The node is unreachable, as the top of the page shows.
-  }
-  setTimeout(goals, PAUSE_MS);
+export function goals() {
+  poll(PAUSE_MS, async (ask) => show(await ask("api/v1/goals")));
 }
 
 function show({ goals: list, unanswered, faults }) {

@@ -1,7 +1,7 @@
 // How often upstream sent the same bytes: 1.00 is ideal; without the cluster, it would be one for each node.
 
 import { byId, make, renew, setText } from "./dom.js";
-import { ago, bytes, plural } from "./format.js";
+import { ago, bytes, plural, shortName } from "./format.js";
 
 export function images(document) {
   const { images: list, members } = document;
@@ -12,7 +12,7 @@ export function images(document) {
 }
 
 function create(one) {
-  const name = make("th", { scope: "row" }, make("code", {}, one.name));
+  const name = make("th", { scope: "row" }, make("code", {}, shortName(one.name)));
   const cells = ["Size", "From upstream", "Copies", "Last"].map((label) => make("td", { dataset: { label } }));
   cells.slice(0, 3).forEach((cell) => cell.classList.add("number"));
   return make("tr", {}, name, ...cells);

@@ -2,7 +2,7 @@
 
 import { byId, make, renew, setText } from "./dom.js";
 import { bytes, plural, share } from "./format.js";
-import { split, total } from "./sources.js";
+import { added, delivered, DELIVERED_SOURCES, split, total } from "./sources.js";
 
 const SHOWN_MAX = 100;
 const STATES = { alive: "alive", failed: "failed", left: "left" };
@@ -41,8 +41,8 @@ function create(row) {
   const name = make("th", { scope: "row" }, make("b"), make("span", { className: "badge", hidden: !row.member.me }, "this node"));
   const state = make("td", {}, make("span", { className: "state" }));
   const cache = make("td", { dataset: { label: "Cache" } }, make("div", { className: "meter" }, make("i")), make("span"));
-  const sent = make("td", { dataset: { label: "Sent" } }, make("div", { className: "split", attributes: { role: "img" } }), make("span"));
-  const numbers = ["From cache or peers", "To peers", "Keys"].map((label) => make("td", { className: "number", dataset: { label } }));
+  const sent = make("td", { dataset: { label: "Clients got" } }, make("div", { className: "split", attributes: { role: "img" } }), make("span"));
+  const numbers = ["Without upstream", "To peers", "Keys"].map((label) => make("td", { className: "number", dataset: { label } }));
   return make("tr", {}, name, state, cache, sent, ...numbers);
 }
 
@@ -63,9 +63,11 @@ function update(element, row) {
   const used = load ? load.cache_used_bytes : 0;
   cache.firstElementChild.firstElementChild.style.width = load ? `${Math.min(100, (100 * used) / load.cache_quota_bytes)}%` : "0";
   setText(cache.lastElementChild, load ? `${bytes(used)} of ${bytes(load.cache_quota_bytes)}` : "–");
-  split(sent.firstElementChild, load ? load.served : { cache: 0, containerd: 0, peer: 0, upstream: 0 });
-  setText(sent.lastElementChild, load ? bytes(total(load.served)) : "–");
-  setText(spared, load && total(load.served) > 0 ? share(total(load.served) - load.served.upstream, total(load.served)) : "–");
+  const got = added(load ? [delivered(load)] : [], DELIVERED_SOURCES);
+  const sum = total(got, DELIVERED_SOURCES);
+  split(sent.firstElementChild, got, DELIVERED_SOURCES);
+  setText(sent.lastElementChild, load ? bytes(load.balance.delivered) : "–");
+  setText(spared, share(sum - got.upstream, sum));
   setText(uploaded, load ? bytes(load.uploaded) : "–");
   setText(keys, member.state === "alive" ? String(member.keys) : "–");
 }

@@ -9,6 +9,7 @@ import { History } from "./history.js";
 import { images } from "./images.js";
 import { listen } from "./live.js";
 import { members } from "./members.js";
+import { pulls } from "./pulls.js";
 import { total } from "./sources.js";
 import { summary } from "./summary.js";
 import { theme } from "./theme.js";
@@ -19,6 +20,7 @@ const drawing = chart(histories);
 const shelf = contents();
 theme(() => drawing.recolour());
 goals();
+pulls();
 
 let status = null;
 let known = null;

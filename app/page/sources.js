@@ -1,30 +1,46 @@
-// Sources of bytes, in the order of the stack: upstream on top.
+// Sources of bytes. Each has a name in the API and in the style sheet, a word for legends, and one for sentences.
 
 import { bytes } from "./format.js";
 import { make } from "./dom.js";
 
-export const SOURCES = [
-  ["cache", "own cache"],
-  ["containerd", "containerd"],
-  ["peer", "peers"],
-  ["upstream", "upstream"],
+const CACHE = ["cache", "own cache", "from own cache"];
+const PREPARED = ["prepared", "prepared", "prepared"];
+const PEER = ["peer", "peers", "from peers"];
+const UPSTREAM = ["upstream", "upstream", "from upstream"];
+
+// Of responses, in the order of the chart's stack: upstream on top.
+export const SOURCES = [CACHE, ["containerd", "containerd", "from containerd"], PEER, UPSTREAM];
+export const DELIVERED_SOURCES = [PREPARED, ...SOURCES];
+export const PULL_SOURCES = [
+  ["present", "there already", "there already"],
+  PREPARED,
+  CACHE,
+  PEER,
+  UPSTREAM,
+  ["bypassed", "bypassed", "without peerd"],
+  ["lazy", "read on demand", "read on demand"],
 ];
 
-export const total = (served) => SOURCES.reduce((sum, [name]) => sum + served[name], 0);
+export const total = (counts, sources = SOURCES) => sources.reduce((sum, [name]) => sum + counts[name], 0);
 
-export function added(many) {
-  return Object.fromEntries(SOURCES.map(([name]) => [name, many.reduce((sum, served) => sum + served[name], 0)]));
+export function added(many, sources) {
+  return Object.fromEntries(sources.map(([name]) => [name, many.reduce((sum, counts) => sum + counts[name], 0)]));
+}
+
+// What the clients of a member got, by source. Older members do not report `prepared` and `repeated`.
+export function delivered({ served, balance }) {
+  return { ...served, prepared: Math.max(0, balance.delivered + (balance.repeated ?? 0) - total(served)) };
 }
 
 // A bar that is split by source; `whole` is what its full length stands for.
-export function split(bar, served, whole = total(served)) {
-  if (bar.children.length !== SOURCES.length) {
-    bar.replaceChildren(...SOURCES.map(([name]) => make("i", { dataset: { source: name } })));
+export function split(bar, counts, sources, whole = total(counts, sources)) {
+  if (bar.children.length !== sources.length) {
+    bar.replaceChildren(...sources.map(([name]) => make("i", { dataset: { source: name } })));
   }
-  SOURCES.forEach(([name], place) => {
-    bar.children[place].style.width = whole > 0 ? `${(100 * served[name]) / whole}%` : "0";
+  sources.forEach(([name], place) => {
+    bar.children[place].style.width = whole > 0 ? `${(100 * counts[name]) / whole}%` : "0";
   });
-  const parts = SOURCES.filter(([name]) => served[name] > 0).map(([name, words]) => `${bytes(served[name])} from ${words}`);
+  const parts = sources.filter(([name]) => counts[name] > 0).map(([name, , words]) => `${bytes(counts[name])} ${words}`);
   const text = parts.join(", ") || "nothing yet";
   if (bar.getAttribute("aria-label") !== text) {
     bar.setAttribute("aria-label", text);

@@ -2,7 +2,7 @@
 
 import { byId, make, renew, setText } from "./dom.js";
 import { ago, bytes, rate, share, shortKey, shortName } from "./format.js";
-import { split } from "./sources.js";
+import { SOURCES, split } from "./sources.js";
 
 const ENDED_SHOWN = 6;
 const STATES = { waiting: "waiting", running: "running", finished: "finished", broken: "aborted" };
@@ -28,7 +28,7 @@ function update(element, one) {
   setText(what.lastElementChild, one.name && one.kind !== "file" ? `${one.kind} ${shortKey(one.key)}` : one.kind);
   const [state, amount, speed] = facts.children;
   element.dataset.state = one.state;
-  split(bar, one.source_bytes, one.total_bytes ?? one.done_bytes);
+  split(bar, one.source_bytes, SOURCES, one.total_bytes ?? one.done_bytes);
   state.dataset.state = one.state;
   setText(state, one.closed_by_client ? "closed by client" : STATES[one.state]);
   const whole = one.total_bytes === null ? "" : ` of ${bytes(one.total_bytes)}`;

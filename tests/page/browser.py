@@ -30,6 +30,7 @@ OPTIONS = (
     "--disable-sync",
     "--no-first-run",
     "--hide-scrollbars",
+    "--system-font-family=DejaVu Sans",
     # Extensions and the pages of the browser's own controls only cost CPU time.
     "--disable-extensions",
     "--disable-component-extensions-with-background-pages",

@@ -1,24 +1,39 @@
 """The page in a real browser, with real nodes behind it."""
 
 import os
+import re
 import signal
 import struct
+from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, closing
+from datetime import UTC, datetime, timedelta
+from functools import partial
 from pathlib import Path
+from typing import Any
 
 import pytest
 
+from app.api import models
 from tests.conftest import Cluster
+from tests.containerd.daemon import Containerd
+from tests.containerd.kubelet import pull_image
 from tests.containerd.unmirrored import unmirrored_image
 from tests.keeping.lists import write_list
 from tests.operations.images import MIB, NAME, GatedRegistry, layer, pull
 from tests.page.browser import WIDE, Browser, Screen
+from tests.support import made
 from tests.support.blob_store import BlobStore
 from tests.support.hub import Hub
-from tests.support.nodes import Node, running_alone
+from tests.support.nodes import Node, running_alone, running_nodes
+from tests.support.oci import build_image
 from tests.support.origin import Origin, file
+from tests.support.registry import running_registry
 
 pytestmark = pytest.mark.system
+
+NOON = datetime(2026, 3, 1, 12, tzinfo=UTC)
+BUSY_IMAGES = {"tools/agent:1.8": 2 * MIB, "shop/search:v7": 4 * MIB, "shop/checkout:v2.14": 16 * MIB}
 
 SCREENS = [
     Screen(name, width, height, dark)
@@ -252,21 +267,121 @@ def test_text_from_requests_is_escaped(page: Browser, nodes: list[Node], images:
     assert page.run("document.title") == "peerd: node-1"
 
 
+def record(node: str, began: int, seconds: float, image: str | None = "r.test/app:1", **more: Any) -> dict[str, Any]:
+    """A pull that began this many seconds after noon. Each image has its own digest."""
+    counts = {source: more.pop(source, 0) for source in models.PullBytes.model_fields}
+    fields = {"state": "complete", "error": None, "before_peerd": False, "last_byte_seconds": None, "waited_for": None}
+    started_at = NOON + timedelta(seconds=began)
+    digest = made.digest_of(str(image).encode())
+    named = {"node": node, "image": image, "registry": "r.test", "digest": digest}
+    return {**named, **fields, "started_at": started_at, "seconds": seconds, "bytes": counts, **more}
+
+
+def show_pulls(page: Browser, *pulls: dict[str, Any], older: Sequence[str] = ()) -> None:
+    """From now on, the page gets these pulls instead of the node's, up to the limit that it asks for."""
+    missing = [{"reason": "older_version", "count": len(older), "names": older}] if older else []
+    newest_first = sorted(pulls, key=lambda one: one["started_at"], reverse=True)
+    fields = {"pulls": newest_first, "nodes": 3, "missing": missing, "private_names": False, "now": NOON}
+    page.run(
+        f"""(() => {{
+            const list = {models.PullList.model_validate(fields).model_dump_json()};
+            const original = fetch;
+            fetch = async (path) => path.startsWith('api/v1/pulls')
+                ? Response.json({{ ...list, pulls: list.pulls.slice(0, new URL(path, location).searchParams.get('limit')) }})
+                : original(path);
+        }})()"""
+    )
+
+
+def texts(page: Browser, selector: str) -> list[str]:
+    found = page.run(f"[...document.querySelectorAll({selector!r})].map(one => one.innerText)")
+    return [" ".join(text.split()) for text in found]
+
+
+def test_rollout_is_drawn_to_scale(page: Browser) -> None:
+    peer = {"kind": "peer", "name": "ip-10-0-0-1.zone.compute.internal", "seconds": 3}
+    show_pulls(
+        page,
+        record("a", 0, 10, upstream=MIB, last_byte_seconds=8, waited_for={**peer, "kind": "upstream", "name": None}),
+        record("b", 2, 3, state="abandoned"),
+        record("b", 10, 10, peer=3 * MIB, upstream=MIB, present=9 * MIB, waited_for=peer),
+        record("c", 15, 1, state="failed", error="<b>no</b>"),
+        record("a", -3600, 2, cache=MIB),
+        record("a", -7200, 1, "r.test/<img src=x>\u202e\x1b:1"),
+        record("a", -9000, 1, None),
+        older=["d"],
+    )
+    page.wait_for("#rollout", "20 s for 3 nodes")
+    assert texts(page, "#rollout-nodes li") == [
+        "a 10 s waited for the registry",
+        "b 10 s waited for ip-10-0-0-1",
+        "c 1.0 s failed: <b>no</b>",
+        "d unknown older version",
+    ]
+    assert texts(page, "#rollout-axis li") == ["0", "5 s", "10 s", "15 s", "20 s"]
+    colours = """[...document.querySelectorAll('#rollout .bar i')].filter(one => one.offsetWidth > 0).map(one => {
+        const [part, lane] = [one, one.closest('.lane')].map(each => each.getBoundingClientRect());
+        return [one.dataset.source, ...[part.left, part.right].map(x => Math.round(40 * (x - lane.left) / lane.width) / 2)];
+    })"""
+    assert page.run(colours) == [["upstream", 0, 8], ["peer", 10, 17.5], ["upstream", 17.5, 20]]
+
+    private = f"r.test/…@{made.digest_of(b'None')[:19]}…"
+    assert texts(page, "#pulls code") == ["r.test/app:1", "r.test/app:1", "r.test/<img src=x>\ufffd\ufffd:1", private]
+    page.run("document.querySelectorAll('#pulls button')[2].click()")
+    assert "<img src=x>" in page.text("#rollout-name")
+    assert page.run("document.querySelectorAll('main img').length") == 0
+
+
+def test_large_rollout_shows_its_slowest_nodes(page: Browser) -> None:
+    """It has more pulls than the list of recent ones, and the first is the slowest."""
+    show_pulls(page, record("first", 0, 500), *(record(f"n{number}", number, 1) for number in range(1, 300)))
+    page.wait_for("#rollout", "for 300 nodes, the 20 slowest shown")
+    rows = texts(page, "#rollout-nodes li")
+    assert (len(rows), rows[0]) == (20, "first 8 min 20 s")
+
+
 @pytest.fixture(scope="module")
-def busy(browser: Browser, nodes: list[Node], images: GatedRegistry) -> Browser:
-    """The page of a busy cluster: all nodes pull several images."""
-    browser.use_screen(WIDE)
-    browser.open(f"http://{nodes[0].netloc}/")
-    browser.wait_for("#tile-health", "3 alive")
-    for number, size in enumerate((6, 2, 4, 8)):
-        built = images.publish(
-            f"busy/{number}", layer(f"busy/{number}", size * MIB), layer(f"busy/{number}/small", 2 * MIB)
-        )
-        sent = browser.text("#served")
-        for place in range(3):
-            pull(nodes[(number + place) % 3], f"busy/{number}", built)
-        browser.wait_until(lambda sent=sent: browser.text("#served") != sent, "showing the sent bytes")
-    return browser
+def busy(browser: Browser, new_folder: Callable[[], Path]) -> Iterator[Browser]:
+    """The page of a cluster whose containerds have pulled three images."""
+    with ExitStack() as stack:
+        folder = new_folder()
+        registry = stack.enter_context(running_registry(folder))
+        machines, options = [], []
+        for _ in range(3):
+            mirrors = new_folder()
+            machines.append(stack.enter_context(closing(Containerd(hosts_dir=mirrors))))
+            machines[-1].start()
+            options.append(
+                ("--containerd-socket", str(machines[-1].socket), "--containerd-config", str(machines[-1].config))
+            )
+        shared = ("--registry", f"registry.example={registry.url}", "--hosts", "registry.example")
+        nodes = stack.enter_context(running_nodes(new_folder(), 3, *shared, "--cache-size", "256MiB", each=options))
+        for name, size in BUSY_IMAGES.items():
+            repository, _, tag = name.partition(":")
+            build_image(seed=name, layer_size=size // 2).publish(folder / "data", repository, tag)
+            with ThreadPoolExecutor(2) as threads:
+                list(
+                    threads.map(partial(pull_image, name=f"registry.example/{name}"), [one.socket for one in machines])
+                )
+        browser.use_screen(WIDE)
+        browser.open(f"http://{nodes[0].netloc}/")
+        browser.wait_until(lambda: browser.text("#pulls").count("3 nodes") == len(BUSY_IMAGES), "listing all pulls")
+        browser.wait_for("#served-title", "3 nodes")
+        yield browser
+        browser.open("about:blank")
+
+
+def test_rollout_of_containerds(busy: Browser) -> None:
+    assert texts(busy, "#pulls code") == [f"registry.example/{name}" for name in reversed(BUSY_IMAGES)]
+    assert sorted(texts(busy, "#rollout .node")) == ["node-1", "node-2", "node-3"]
+    assert {"peers", "upstream"} <= set(texts(busy, "#rollout-legend li"))
+
+
+def test_tiles_agree_and_count_containerd(busy: Browser) -> None:
+    size = sum(BUSY_IMAGES.values()) // MIB
+    busy.wait_for("#served", f"{3 * size}.")
+    assert busy.text("#saved-remark").endswith(f"clients got {busy.text('#served')}")
+    busy.wait_for("#stored-remark", f"{size}.0 MiB in containerd")
 
 
 @pytest.mark.parametrize("screen", SCREENS, ids=lambda one: f"{one.name}-{'dark' if one.dark else 'light'}")
@@ -287,11 +402,11 @@ def test_page_fits_the_screen(busy: Browser, tmp_path: Path, screen: Screen) -> 
     assert struct.unpack(">II", header[16:]) == (screen.width, screen.height)
 
 
-def test_page_has_no_errors_and_uses_no_other_servers(busy: Browser, nodes: list[Node]) -> None:
+def test_page_has_no_errors_and_uses_no_other_servers(busy: Browser) -> None:
     urls = busy.requested_urls()
-    assert f"http://{nodes[0].netloc}/api/v1/events" in urls
-    # The only servers are the nodes whose pages were opened.
-    opened = {url.split("/")[2] for url in urls if url.endswith("/api/v1/events")}
+    assert f"{busy.run('location.origin')}/api/v1/events" in urls
+    # The only servers are the nodes whose pages were opened. A test may leave a page before it asks for events.
+    opened = {url.split("/")[2] for url in urls if re.fullmatch(r"http://127\.0\.0\.1:\d+/", url)}
     assert {url.split("/")[2] for url in urls if not url.startswith("about:")} == opened
     # Requests for events failed while a test had stopped the node.
     assert [error for error in busy.errors() if "/api/v1/" not in error] == []

@@ -1,0 +1,89 @@
+// Recent pulls of all nodes, as a list of rollouts. The node asks all others for them, so they are not an event.
+
+import { byId, make, renew, setText } from "./dom.js";
+import { ago, bytes, plural, seconds, shortName } from "./format.js";
+import { poll } from "./live.js";
+import { byNode, isSame, mayBeginBefore, nameOf, rolloutsOf } from "./rollouts.js";
+import { added, PULL_SOURCES, split, total } from "./sources.js";
+import { timeline } from "./timeline.js";
+
+const PAUSE_MS = 3000;
+const RECENT_MAX = 100;
+const OF_IMAGE_MAX = 5000;
+const SHOWN_MAX = 5;
+
+let chosen = null; // Until the reader chooses a rollout, the newest is shown.
+
+export function pulls() {
+  poll(PAUSE_MS, async (ask) => {
+    const list = await ask(`api/v1/pulls?all_nodes=true&limit=${RECENT_MAX}`);
+    const rollouts = rolloutsOf(list.pulls);
+    if (list.pulls.length === RECENT_MAX) await complete(rollouts, ask);
+    show(list, rollouts);
+    return list.nodes;
+  });
+}
+
+// The list is cut off, so the rollouts near its end may have earlier pulls. Asks for those of the one in the picture.
+async function complete(rollouts, ask) {
+  const oldest = Math.min(...rollouts.map((one) => one.start));
+  for (const one of rollouts) one.isPartial = mayBeginBefore(one, oldest);
+  const shown = current(rollouts);
+  if (!shown.isPartial || shown.digest === null) return;
+  const { pulls: all } = await ask(`api/v1/pulls?all_nodes=true&limit=${OF_IMAGE_MAX}&image=${encodeURIComponent(shown.digest)}`);
+  const whole = rolloutsOf(all).find((one) => isSame(one, shown));
+  if (whole !== undefined) rollouts[rollouts.indexOf(shown)] = whole;
+}
+
+const current = (rollouts) => rollouts.find((one) => chosen !== null && isSame(one, chosen)) ?? rollouts[0];
+
+function show(list, rollouts) {
+  byId("pulls-empty").hidden = rollouts.length > 0;
+  byId("pulls-body").hidden = rollouts.length === 0;
+  const missing = list.missing.filter((one) => one.reason !== "truncated"); // Those have sent their latest pulls.
+  const unknown = missing.reduce((count, one) => count + one.count, 0);
+  setText(byId("pulls-count"), `on ${plural(list.nodes, "node")}${unknown > 0 ? ` · ${unknown} unknown` : ""}`);
+  if (rollouts.length === 0) return;
+  const shown = current(rollouts);
+  const rows = rollouts.filter((one, place) => place < SHOWN_MAX || one === shown);
+  renew(byId("pulls"), rows, (one) => `${one.image} ${one.start}`, create, (element, one) => {
+    update(element, one, Date.parse(list.now));
+    element.firstElementChild.setAttribute("aria-pressed", String(one === shown));
+    element.firstElementChild.onclick = () => {
+      chosen = one;
+      show(list, rollouts);
+    };
+  });
+  timeline(shown, missing);
+}
+
+function create() {
+  const bar = make("span", { className: "split", attributes: { role: "img" } });
+  const facts = make("span", { className: "facts" }, make("span"), make("b"));
+  return make("li", {}, make("button", { type: "button", attributes: { "aria-controls": "rollout" } }, make("code"), bar, facts));
+}
+
+function update(element, rollout, now) {
+  const [name, bar, facts] = element.firstElementChild.children;
+  const last = [...byNode(rollout).values()].map((those) => those.at(-1));
+  setText(name, shortName(nameOf(rollout)));
+  split(bar, added(rollout.pulls.map((one) => one.bytes), PULL_SOURCES), PULL_SOURCES);
+  const size = Math.max(...last.map((one) => total(one.bytes, PULL_SOURCES)));
+  const nodes = `${rollout.isPartial ? "at least " : ""}${plural(last.length, "node")}`;
+  setText(facts.firstElementChild, [ago(rollout.pulls.at(-1).started_at, now), nodes, size > 0 ? bytes(size) : ""].filter(Boolean).join(" · "));
+  setText(facts.lastElementChild, outcome(last));
+  facts.lastElementChild.dataset.state = last.some(hasFailed) ? "failed" : "";
+}
+
+const hasFailed = (pull) => pull.state === "failed" || pull.state === "abandoned";
+
+// What became of the last pull of each node.
+function outcome(last) {
+  const failed = last.filter(hasFailed).length;
+  const running = last.filter((one) => one.state === "running").length;
+  if (failed > 0) return `${failed} failed`;
+  if (running > 0) return `${running} running`;
+  const times = last.map((one) => one.seconds);
+  const [least, most] = [Math.min(...times), Math.max(...times)].map(seconds);
+  return least === most ? most : `${least} to ${most}`;
+}

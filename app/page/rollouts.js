@@ -1,0 +1,41 @@
+// Groups the records of pulls into rollouts: the pulls of one image that follow each other without a long pause.
+
+const PAUSE_SECONDS = 300;
+
+// The newest first. Each pull gets `start` and `end`, in seconds since the epoch.
+export function rolloutsOf(records) {
+  const pulls = records.map((one) => ({ ...one, start: Date.parse(one.started_at) / 1000 })).sort((one, other) => one.start - other.start);
+  const latest = new Map();
+  const rollouts = [];
+  for (const pull of pulls) {
+    pull.end = pull.start + pull.seconds;
+    const image = pull.digest ?? pull.image ?? pull.registry;
+    let rollout = latest.get(image);
+    if (rollout === undefined || pull.start > rollout.end + PAUSE_SECONDS) {
+      rollout = { image, digest: pull.digest, start: pull.start, end: pull.end, pulls: [] };
+      latest.set(image, rollout);
+      rollouts.push(rollout);
+    }
+    rollout.pulls.push(pull);
+    rollout.end = Math.max(rollout.end, pull.end);
+  }
+  return rollouts.sort((one, other) => other.pulls.at(-1).start - one.pulls.at(-1).start);
+}
+
+// Whether both are the same rollout, although one may have more pulls.
+export const isSame = (one, other) => one.image === other.image && one.start <= other.end && other.start <= one.end;
+
+// Whether pulls up to this time could belong to the rollout.
+export const mayBeginBefore = (rollout, time) => rollout.start <= time + PAUSE_SECONDS;
+
+// A private image has only its registry and digest.
+export function nameOf({ pulls: [{ registry, digest }], pulls }) {
+  return pulls.find((one) => one.image !== null)?.image ?? `${registry}/…${digest === null ? "" : `@${digest}`}`;
+}
+
+// The pulls of each node, in the order in which the nodes began.
+export function byNode({ pulls }) {
+  const nodes = new Map();
+  for (const pull of pulls) nodes.set(pull.node, [...(nodes.get(pull.node) ?? []), pull]);
+  return nodes;
+}

@@ -1,0 +1,89 @@
+// A rollout as a picture: a row for each node, and in it a bar for each pull, all on one time axis.
+
+import { byId, make, renew, setText } from "./dom.js";
+import { names, plural, seconds, shortName, shortNode } from "./format.js";
+import { byNode, nameOf } from "./rollouts.js";
+import { added, PULL_SOURCES, split, total } from "./sources.js";
+
+const NODES_MAX = 20;
+const STEPS = [0.1, 0.2, 0.5, 1, 2, 5, 10, 15, 30, 60, 120, 300, 600, 900, 1800, 3600, 7200, 21600, 86400];
+const TICKS_MAX = 5;
+const UNKNOWN = { older_version: "older version", no_answer: "no answer" };
+
+// `missing` are the nodes whose pulls are unknown.
+export function timeline(rollout, missing) {
+  const nodes = [...byNode(rollout)].map(([node, pulls]) => ({ node, label: shortNode(node), pulls }));
+  const shown = mostRelevant(nodes);
+  const duration = rollout.end - rollout.start;
+  const step = STEPS.find((one) => duration <= one * TICKS_MAX) ?? duration / TICKS_MAX;
+  const steps = Math.max(1, Math.ceil(duration / step));
+  const axis = { start: rollout.start, length: steps * step };
+  byId("rollout").style.setProperty("--steps", steps);
+
+  setText(byId("rollout-name"), shortName(nameOf(rollout)));
+  const began = new Date(rollout.start * 1000).toLocaleTimeString([], { hour12: false });
+  const part = shown.length < nodes.length ? `, the ${shown.length} slowest shown` : "";
+  setText(byId("rollout-facts"), `from ${began}, ${seconds(duration)} for ${plural(nodes.length, "node")}${part}`);
+  byId("rollout-private").hidden = rollout.pulls.some((one) => one.image !== null);
+  const unknown = missing.map((one) => ({ node: names(one.names, one.count), label: names(one.names.map(shortNode), one.count), why: UNKNOWN[one.reason], pulls: [] }));
+  renew(byId("rollout-nodes"), [...shown, ...unknown], (row) => `${row.node} ${row.why}`, create, (element, row) => update(element, row, axis));
+  const ticks = [...Array(steps + 1).keys()];
+  renew(byId("rollout-axis"), ticks, String, () => make("li"), (element, tick) => {
+    element.style.left = percent(tick, steps);
+    setText(element, tick === 0 ? "0" : seconds(tick * step).replace(".0 ", " "));
+  });
+  const sum = added(shown.flatMap((row) => row.pulls.map(drawn)), PULL_SOURCES);
+  const hasTail = shown.some((row) => row.pulls.some((pull) => pull.last_byte_seconds !== null));
+  const legend = [...PULL_SOURCES.filter(([source]) => sum[source] > 0), ...(hasTail ? [["unpacking", "unpacking after the last byte"]] : [])];
+  renew(byId("rollout-legend"), legend, ([source]) => source, ([source, words]) => make("li", {}, make("i", { dataset: { source } }), words), () => {});
+}
+
+// Of many nodes, those that have failed or took longest, in their order.
+function mostRelevant(nodes) {
+  const weight = ({ pulls }) => (["failed", "abandoned"].includes(pulls.at(-1).state) ? Number.MAX_VALUE : pulls.at(-1).end - pulls[0].start);
+  const worst = new Set([...nodes].sort((one, other) => weight(other) - weight(one)).slice(0, NODES_MAX));
+  return nodes.filter((one) => worst.has(one));
+}
+
+const percent = (part, whole) => `${whole > 0 ? (100 * part) / whole : 100}%`;
+
+// Layers that took no time colour a bar only if there are no others.
+function drawn({ bytes }) {
+  const loaded = { ...bytes, present: 0, lazy: 0 };
+  return total(loaded, PULL_SOURCES) > 0 ? loaded : bytes;
+}
+
+function create({ node, label }) {
+  const result = make("p", {}, make("b"), " ", make("span"));
+  return make("li", {}, make("span", { className: "node", title: node }, label), make("div", { className: "lane" }), result);
+}
+
+function update(element, { pulls, why }, axis) {
+  const [, lane, result] = element.children;
+  const last = pulls.at(-1);
+  element.dataset.state = last?.state ?? "missing";
+  setText(result.firstElementChild, last ? seconds(last.seconds) : "unknown");
+  setText(result.lastElementChild, last ? explanation(last) : why);
+  result.title = result.textContent;
+  const createBar = () => make("div", { className: "bar" }, make("div", { className: "split", attributes: { role: "img" } }));
+  renew(lane, pulls, (pull) => pull.started_at, createBar, (bar, pull) => {
+    bar.dataset.state = pull.state;
+    bar.style.left = percent(pull.start - axis.start, axis.length);
+    bar.style.width = percent(pull.seconds, axis.length);
+    bar.firstElementChild.style.width = percent(pull.last_byte_seconds ?? pull.seconds, pull.seconds);
+    split(bar.firstElementChild, drawn(pull), PULL_SOURCES);
+  });
+}
+
+function explanation({ state, error, before_peerd: isEarlier, waited_for: wait, bytes }) {
+  if (state === "failed" || state === "abandoned") return error === null ? state : `${state}: ${error}`;
+  if (isEarlier) return "before peerd ran";
+  if (state === "running") return wait === null ? "running" : `waiting for ${culprit(wait)}`;
+  if (bytes.bypassed > 0) return "bypassed peerd";
+  if (bytes.prepared > 0 && bytes.cache + bytes.peer + bytes.upstream === 0) return "prepared";
+  return wait === null ? "" : `waited for ${culprit(wait)}`;
+}
+
+function culprit({ kind, name }) {
+  return name !== null ? shortNode(name) : { upstream: "the registry", peer: "a peer", limit: "a limit", disk: "the cache's disk", containerd: "containerd" }[kind];
+}
