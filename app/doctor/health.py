@@ -73,6 +73,7 @@ class Health:
         self._dns = dns
         self._cluster = ClusterWatch(settings, gossip, others) if gossip else None
         self._surroundings = Surroundings(settings, cache, partial(value_of, metrics.not_kept), disk)
+        self._taint: list[Finding] = []
         self._keep_faults: Callable[[], Iterable[str]] = tuple
         self._new_machine = NewMachine(settings, release.image if release else None)
         self._asking: SingleFlight[None, models.Report] = SingleFlight()
@@ -104,6 +105,12 @@ class Health:
         """Also list why the list of kept content cannot be applied."""
         self._keep_faults = faults
 
+    def note_taint(self, fault: str | None) -> None:
+        """Take why the startup taint cannot be removed, or None when it is gone."""
+        advice = "check that peerd's pod reaches the API server, and may get and patch nodes"
+        seen = f"the node cannot remove it, so pods may not start on this machine: {fault}"
+        self._taint = [] if fault is None else [failed("startup taint", seen, advice)]
+
     def declined(self, registry: str, error: PeerdError) -> None:
         """Take an error that containerd got. If it has no cause, use upstream's own error, or a stalled lookup."""
         if isinstance(error, Unobtainable):
@@ -117,6 +124,7 @@ class Health:
         """The current findings, in the order in which an operator should deal with them."""
         bypasses = self.bypasses.findings()
         found = {
+            "taint": self._taint,
             "mirroring": list(self.mirroring.faults.by_reason.values()),
             "certificate": self._surroundings.certificate,
             "disk": self._surroundings.disk,

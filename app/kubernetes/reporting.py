@@ -55,6 +55,8 @@ TAINT_AT_FAILURE_SECONDS = 5.0
 """How long a node that fails tries to remove the startup taint."""
 
 _Result = TypeVar("_Result")
+_OnTaint = Callable[[str | None], None]
+"""Takes why the startup taint cannot be removed, or None when it is gone."""
 
 
 class Reports:
@@ -244,17 +246,19 @@ async def _admit_pods(server: "ApiServer", key: str, node: Node) -> None:
         await asyncio.sleep(TAINT_CHECK_SECONDS)  # First, because containerd is being checked at this moment.
         if is_taint_removal_due(_facts(node), serving_seconds=time.monotonic() - began):
             break
-    await keep_untainted(server, key)
+    await keep_untainted(server, key, node.health.note_taint)
 
 
-async def keep_untainted(server: "ApiServer", key: str, *, pause_seconds: float = TAINT_RECHECK_SECONDS) -> None:
+async def keep_untainted(
+    server: "ApiServer", key: str, report: _OnTaint, *, pause_seconds: float = TAINT_RECHECK_SECONDS
+) -> None:
     """Remove the startup taint from the pod's node TAINT_RECHECKS times, with a pause after each."""
     for _ in range(TAINT_RECHECKS):
-        await _remove_taint(server, key)
+        await _remove_taint(server, key, report)
         await asyncio.sleep(pause_seconds)
 
 
-async def _remove_taint(server: "ApiServer", key: str) -> None:
+async def _remove_taint(server: "ApiServer", key: str, report: _OnTaint = lambda _: None) -> None:
     """Remove the startup taint from the pod's node. Retries until it is cancelled."""
     pause = TAINT_CHECK_SECONDS
     is_logged = False
@@ -265,10 +269,12 @@ async def _remove_taint(server: "ApiServer", key: str) -> None:
             # A new node changes often, so the first attempts may conflict with those of other programs.
             if not is_logged and (isinstance(error, PermissionError) or pause == TAINT_PAUSE_SECONDS_MAX):
                 log.warning("cannot remove the taint %s from this Kubernetes node: %s; retrying", key, error)
+                report(str(error))
                 is_logged = True
             await asyncio.sleep(pause)
             pause = min(pause * 2, TAINT_PAUSE_SECONDS_MAX)
         else:
+            report(None)
             if was_there:
                 log.info("removed the taint %s from this Kubernetes node", key)
             return

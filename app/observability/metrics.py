@@ -25,6 +25,7 @@ _MIB_PER_SECOND = (1, 2.5, 5, 10, 16, 31, 46, 61, 76, 91, 121, 151, 226, 301, 45
 # Every reason has a counter from the start, at 0: Prometheus sees no increase in a series that begins at 1.
 FILTER_REFUSALS = ("claims_everything", "impostor", "index_full", "malformed", "member", "oversize", "protocol")
 FINDING_KINDS = (
+    "taint",
     "mirroring",
     "certificate",
     "disk",

@@ -83,6 +83,13 @@ def test_unusable_list_of_kept_content_is_a_finding(node: Health) -> None:
     assert [(one.verdict, one.seen) for one in node.of_node().findings] == [("failed", "the list cannot be used")]
 
 
+def test_taint_that_stays_is_a_finding_until_it_is_gone(node: Health) -> None:
+    node.note_taint("403")
+    assert [(one.verdict, one.subject) for one in node.of_node().findings] == [("failed", "startup taint")]
+    node.note_taint(None)
+    assert node.of_node().findings == []
+
+
 async def test_nodes_without_a_report_are_unknown(node: Health) -> None:
     report = await node.of_cluster()
     assert [(one.subject, one.nodes) for one in report.findings] == [("r.test", ["c"])]

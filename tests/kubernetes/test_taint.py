@@ -83,7 +83,7 @@ def test_taint_that_is_added_meanwhile_stays(
 @pytest.mark.system
 async def test_taint_of_a_late_registration_is_removed(fake_server: FakeApiServer, tmp_path: Path) -> None:
     add_node(fake_server, "own", KEY, "karpenter.sh/unregistered")
-    keeping = asyncio.create_task(keep_untainted(api_of(fake_server, tmp_path), KEY, pause_seconds=0.1))
+    keeping = asyncio.create_task(keep_untainted(api_of(fake_server, tmp_path), KEY, lambda _: None, pause_seconds=0.1))
     try:
         await until(lambda: fake_server.taints("own") == ["karpenter.sh/unregistered"])
         fake_server.set_taints("own", KEY)
@@ -91,6 +91,22 @@ async def test_taint_of_a_late_registration_is_removed(fake_server: FakeApiServe
     finally:
         keeping.cancel()
         await asyncio.wait([keeping])
+
+
+@pytest.mark.system
+async def test_refused_removal_is_reported_until_it_succeeds(fake_server: FakeApiServer, tmp_path: Path) -> None:
+    add_node(fake_server, "own", KEY)
+    fake_server.faults.forbidden = {("patch", "nodes")}
+    faults: list[str | None] = []
+    keeping = asyncio.create_task(keep_untainted(api_of(fake_server, tmp_path), KEY, faults.append))
+    try:
+        await until(lambda: faults)
+        fake_server.faults.forbidden = set()
+        await until(lambda: len(faults) > 1)
+    finally:
+        keeping.cancel()
+        await asyncio.wait([keeping])
+    assert [fault is None for fault in faults] == [False, True]
 
 
 def test_overdue_nodes_are_released(server: Server, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
