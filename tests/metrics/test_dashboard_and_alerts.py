@@ -141,6 +141,7 @@ def test_healthy_cluster_has_dashboard_data_and_no_alerts(
     mine = 'job="peerd"'
 
     def is_healthy() -> bool:
+        pull()  # All earlier pulls may have been before the first scrape.
         assert prometheus.alerts("peerd") == set()
         shares = prometheus.query(f"job:peerd_upstream_share:ratio_rate1h{{{mine}}} < 0.5")
         missing = [name for name in recorded if not prometheus.query(f"{name}{{{mine}}}")]
