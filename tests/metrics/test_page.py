@@ -41,7 +41,7 @@ def test_table_lists_exactly_the_metrics() -> None:
 def test_rows_are_complete(name: str) -> None:
     """The page states the types in a sentence above the table."""
     _labels, meaning = rows()[name]
-    kind = "counter" if name.endswith("_total") else "histogram" if name in list(rows())[:4] else "gauge"
+    kind = "counter" if name.endswith("_total") else "histogram" if name in list(rows())[:5] else "gauge"
     assert kind == FAMILIES[name].type
     assert len(meaning) > 20
 
