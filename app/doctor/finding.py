@@ -2,9 +2,10 @@
 
 from dataclasses import dataclass
 from enum import StrEnum
-from typing import NamedTuple, Self
+from typing import TYPE_CHECKING, NamedTuple, Self
 
-from app.api import models
+if TYPE_CHECKING:
+    from app.api import models
 
 
 class Severity(StrEnum):
@@ -45,14 +46,16 @@ class Finding:
     addition: Addition | None = None
 
     @classmethod
-    def of_api(cls, found: models.Finding) -> Self:
+    def of_api(cls, found: "models.Finding") -> Self:
         """The finding that a node has sent."""
         addition = Addition(found.addition.option, found.addition.value) if found.addition else None
         verdict = Severity(found.verdict)
         return cls(found.subject, verdict, found.seen, found.advice, tuple(found.lines), found.size_bytes, addition)
 
-    def to_api(self, nodes: list[str]) -> models.Finding:
+    def to_api(self, nodes: list[str]) -> "models.Finding":
         """The document for a warning or a failure that these nodes report."""
+        from app.api import models  # noqa: PLC0415 - slow to load, and a new node waits for `peerd hosts install`
+
         return models.Finding(
             verdict="failed" if self.verdict is Severity.FAILED else "warning",
             subject=self.subject,

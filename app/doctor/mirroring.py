@@ -34,7 +34,6 @@ from app.containerd.mirrors import (
 from app.containerd.mirrors.lookup import DEFAULT
 from app.doctor.finding import Finding, Severity, failed, ok, warning
 from app.settings import Settings
-from app.upstream.auth.credentials import CredentialFile
 
 # The first version with `hosts.toml`.
 _OLDEST_CONTAINERD = (1, 5)
@@ -260,12 +259,17 @@ def observe_mirroring(settings: Settings, url: str | None = None) -> MirroringFa
 
 
 def _unknown_passwords(settings: Settings, facts: ConfigFacts, mirrors: tuple[MirrorFileFacts, ...]) -> tuple[str, ...]:
+    if facts.config is None or not facts.config.passwords:
+        return ()
+    # Imported here, because its package loads the HTTP client, and a new node waits for `peerd hosts install`.
+    from app.upstream.auth.credentials import CredentialFile  # noqa: PLC0415
+
     servers = {one.registry for one in mirrors}
     servers |= {url.rpartition("://")[2].partition("/")[0] for one in mirrors for url in one.hosts or ()}
     credentials = CredentialFile(None if settings.consent == "upstream" else settings.registry_auth)
     return tuple(
         host
-        for host in (facts.config.passwords if facts.config else ())
+        for host in facts.config.passwords
         if (host in servers or DEFAULT in servers) and not credentials.find(host, "")
     )
 
