@@ -70,7 +70,7 @@ def test_a_late_timeout_of_a_connection_shows_overload(
         raise TimeoutError
 
     monkeypatch.setattr(peer_client, "time", SimpleNamespace(monotonic=clock))
-    monkeypatch.setattr(peer_client, "socket", SimpleNamespace(create_connection=time_out))
+    monkeypatch.setattr(peer_client, "dial", time_out)
     recent = Delays(clock)
     with pytest.raises(TimeoutError):
         peer_client._connect(Member("other", 1, "127.0.0.1:1", "127.0.0.1:2"), None, recent, 1.0)

@@ -7,7 +7,6 @@ import asyncio
 import json
 import logging
 import math
-import socket
 import ssl
 import time
 from collections.abc import Callable, Iterator, Mapping
@@ -25,6 +24,7 @@ from app.errors import SourceLied, SourceUnavailable
 from app.http1 import Connection, Pool, Response, ask
 from app.server.certificates import Certificates
 from app.swarm import protocol
+from app.swarm.client.dialling import dial
 from app.swarm.policy import Delays, Reply, ReplyKind
 from app.swarm.policy.deadline import ANSWER_SECONDS
 from app.swarm.policy.delays import CONNECT_SECONDS_MAX
@@ -285,7 +285,7 @@ def _connect(member: Member, tls: ssl.SSLContext | None, delays: Delays, seconds
     host, _, port = member.peer_addr.rpartition(":")
     began = time.monotonic()
     try:
-        connection = Connection(socket.create_connection((host.strip("[]"), int(port)), seconds))
+        connection = Connection(dial(host.strip("[]"), int(port), seconds))
     finally:
         took = time.monotonic() - began
         delays.connected(member.name, took)

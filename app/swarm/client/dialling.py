@@ -1,0 +1,42 @@
+"""Opens a TCP connection within a time that is shorter than the kernel's pause before it repeats a lost SYN (1 s)."""
+
+import os
+import select
+import socket
+import time
+from contextlib import ExitStack, suppress
+
+ATTEMPTS = 2
+"""They begin at equal intervals within the time. Earlier ones go on, because the node may only be far away."""
+
+
+def dial(host: str, port: int, seconds: float) -> socket.socket:
+    """Connect to the first address of `host` that accepts within `seconds`. Blocks. Raises OSError."""
+    *others, last = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)
+    for family, *_, address in others:
+        try:
+            return _dial(family, address, seconds)
+        except OSError:
+            continue
+    return _dial(last[0], last[-1], seconds)
+
+
+def _dial(family: int, address: tuple[object, ...], seconds: float) -> socket.socket:
+    began = time.monotonic()
+    attempts: dict[int, socket.socket] = {}
+    ended = select.poll()
+    with ExitStack() as stack:
+        for number in range(1, ATTEMPTS + 1):
+            attempt = stack.enter_context(socket.socket(family))
+            attempt.setblocking(False)
+            with suppress(BlockingIOError):
+                attempt.connect(address)
+            attempts[attempt.fileno()] = attempt
+            ended.register(attempt, select.POLLOUT)
+            left = began + seconds * number / ATTEMPTS - time.monotonic()
+            if events := ended.poll(max(0.0, 1000 * left)):
+                first = attempts[events[0][0]]
+                if code := first.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR):
+                    raise OSError(code, os.strerror(code))
+                return socket.socket(fileno=first.detach())
+    raise TimeoutError("timed out")
