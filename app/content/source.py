@@ -176,13 +176,13 @@ class Waits:
         limit_seconds: how long it has waited for a bandwidth limit.
         overdue_seconds: how long it has waited for silent peers that got extra time because the cluster is overloaded.
         busy_replies: how often a peer that has the chunk had no place for another upload.
-        peer_bytes: the most bytes that a peer has reported to have received or hashed of the blob.
+        news: how often a peer has responded for the first time, or has received or hashed more of the blob than before.
     """
 
     limit_seconds: float = 0.0
     overdue_seconds: float = 0.0
     busy_replies: int = 0
-    peer_bytes: int = 0
+    news: int = 0
 
 
 @dataclass(slots=True, eq=False)

@@ -261,7 +261,7 @@ class Flights:
             limit_seconds=self.limit_seconds(entry),
             overdue_seconds=sum(one.overdue_seconds for one in awaited),
             busy_replies=sum(one.busy_replies for one in awaited),
-            peer_bytes=sum(one.peer_bytes for one in awaited),
+            news=sum(one.news for one in awaited),
         )
         return Activity(self.received_bytes(entry), waits)
 

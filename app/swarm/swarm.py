@@ -105,6 +105,7 @@ class Swarm:
 
     def _peer_offers(self, view: "_ClusterView", selector: SourceSelector, want: Want) -> Iterator[Offer]:
         """Yield the nodes that the selector names, until it is upstream's turn. Raises FetchDeferred."""
+        reported: dict[str, int] = {}
         while True:
             began = time.perf_counter()
             step = selector.next()
@@ -117,7 +118,9 @@ class Swarm:
                 selector.failed(step.member)
                 continue
             yield offer
-            want.waits.peer_bytes = max(want.waits.peer_bytes, offer.reply.received)
+            if offer.reply.answer is not ReplyKind.FAILED and offer.reply.received > reported.get(step.member, -1):
+                reported[step.member] = offer.reply.received
+                want.waits.news += 1
             if offer.reply.answer is ReplyKind.BUSY:
                 want.waits.busy_replies += 1
             selector.answered(step.member, offer.reply)
