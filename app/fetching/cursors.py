@@ -28,6 +28,7 @@ class Cursor:
         index: the chunk that it is reading.
         done: it needs no chunk before this one any more.
         reach: chunks from `index` up to here are fetched for it, and pinned.
+        promised: how many chunks of its read-ahead are not pinned yet.
     """
 
     content: Content
@@ -36,6 +37,7 @@ class Cursor:
     done: int
     reach: int
     stop: int
+    promised: int = 0
     pinned: set[int] = field(default_factory=set)
 
 
@@ -46,6 +48,7 @@ class Cursors:
         self._cache = cache
         self._cursors: dict[Entry, list[Cursor]] = {}
         self._count = 0
+        self._promised = 0
         self._pinned: Counter[tuple[Entry, int]] = Counter()
 
     @contextmanager
@@ -58,6 +61,7 @@ class Cursors:
             yield cursor
         finally:
             self._count -= 1
+            self._promise(cursor, 0)
             self._cursors[entry].remove(cursor)
             if not self._cursors[entry]:
                 del self._cursors[entry]
@@ -76,6 +80,7 @@ class Cursors:
         for cursor in () if self._cache.is_kept(entry) else self.of(entry):
             if cursor.index <= index < cursor.reach and index not in cursor.pinned:
                 cursor.pinned.add(index)
+                self._promise(cursor, max(0, cursor.promised - 1))
                 entry.pin(index, index + 1)
                 self._pinned[entry, index] += 1
 
@@ -94,10 +99,21 @@ class Cursors:
         """Whether a client still needs this chunk."""
         return (entry, index) in self._pinned
 
-    def read_ahead(self, most: int) -> int:
-        """How many chunks a client may have, from its current one on: `most`, or its share of the free room."""
+    def read_ahead(self, cursor: Cursor, most: int) -> int:
+        """Grant a client chunks from its current one on, and return how many: `most`, or its share of the free room.
+
+        Clients keep what they were granted before others came. So a later one may get less, but always one chunk.
+        """
         room = self._room()
-        return self._cache.chunks_ahead(min(most, max(room - len(self._pinned), room // 4) // self._count))
+        free = room - len(self._pinned) - (self._promised - cursor.promised)
+        share = max(free, room // 4) // self._count
+        count = self._cache.chunks_ahead(min(most, share, len(cursor.pinned) + free))
+        self._promise(cursor, max(cursor.promised, min(count, cursor.stop - cursor.index) - len(cursor.pinned)))
+        return count
+
+    def _promise(self, cursor: Cursor, count: int) -> None:
+        self._promised += count - cursor.promised
+        cursor.promised = count
 
     def has_room(self, entry: Entry) -> bool:
         """Whether chunks beyond the read-ahead may be fetched now."""

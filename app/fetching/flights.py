@@ -128,14 +128,14 @@ class Flights:
         entry = cursor.entry
         stop = cursor.stop
         has_room = self.has_room(entry)
-        read_ahead = self.cursors.read_ahead(READ_AHEAD_CHUNKS)
+        cursor.index = index
+        read_ahead = self.cursors.read_ahead(cursor, READ_AHEAD_CHUNKS)
         if self._is_refused(entry):
             read_ahead = min(read_ahead, max(1, (IN_MEMORY_CHUNKS - self._needed_in_memory()) // 2))
         # If the prefetcher starts the later runs, only the client's current chunk is needed here.
         is_passive = is_prefetched and has_room
         runs = 1 if is_passive else min(AHEAD_RUNS, read_ahead)
         length = max(1, self._cache.chunks_ahead(stop * CLIENTS * runs) // (CLIENTS * runs)) if has_room else 1
-        cursor.index = index
         reach = stop if is_prefetched else min(stop, index + max(read_ahead, (runs + 1) * length - 1))
         cursor.reach = max(cursor.reach, reach)  # Runs still bring what was allowed earlier.
         self._extend_runs(cursor, read_ahead)

@@ -134,16 +134,17 @@ async def test_fast_client_does_not_evict_the_chunks_of_a_slow_one(tmp_path: Pat
 
 
 async def test_slow_clients_share_the_room(tmp_path: Path, executor: ThreadPoolExecutor) -> None:
-    """The first clients keep the larger share that they got before the others came, until they have read it."""
+    """The first clients keep the larger share that they got before the others came, so the last ones get less."""
     data = DATA[: 60 * CHUNK]
     all_have_read = asyncio.Barrier(6)
     async with running_core(tmp_path, [InRuns(FakeSource(data, executor=executor))], quota=64 * CHUNK) as core:
 
         async def client(host: str) -> None:
             async with slow_client(core, data, SIGNED, digest=Digest.of(data + host.encode())) as take:
-                await take(40)
+                for _ in range(40):
+                    await take(1)
+                    assert core.cache.used_bytes <= core.cache.quota
                 await all_have_read.wait()
-                assert core.cache.used_bytes <= core.cache.quota
                 raise InterruptedError
 
         ends = await asyncio.gather(*map(client, "abcdef"), return_exceptions=True)
