@@ -72,11 +72,12 @@ class ChecksAhead:
         if not group:
             return
         began = self._clock()
-        found = await self._threads.disk(_checksums, entry.file(), [entry.span(index) for index in group])
+        places = [(entry.file_of(range(index, index + 1)), entry.span(index)) for index in group]
+        found = await self._threads.disk(_checksums, places)
         for index, checksum in zip(group, found, strict=True):
             if entry.has(index) and checksum == entry.checksum(index):
                 entry.checked_at[index] = max(entry.checked_at[index], began)
 
 
-def _checksums(file: OpenFile, spans: Sequence[ByteRange]) -> list[bytes | None]:
-    return [hash_of(file.fileno(), span) for span in spans]
+def _checksums(places: Sequence[tuple[OpenFile, ByteRange]]) -> list[bytes | None]:
+    return [hash_of(file.fileno(), span) for file, span in places]

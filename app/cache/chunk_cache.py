@@ -2,7 +2,7 @@
 
 It knows all entries and their sizes, and reports what this node can serve. Runs on the event loop; threads hash and
 delete. See also `entry` (the chunks of one entry), `layout` (the files on disk), `usage` (the totals), `evictor` (the
-limit) and `disk_watch` (space that other programs need).
+limit), `disk_watch` (space that other programs need) and `transit` (layers that containerd is pulling).
 """
 
 import asyncio
@@ -29,6 +29,7 @@ from app.cache.hashing import hash_of
 from app.cache.layout import DATA_FILE, Layout, Meta
 from app.cache.ownership import RECENT_SECONDS, CacheRefused, Ownership, owned
 from app.cache.room import NO_RESERVE, Room
+from app.cache.transit import Transit
 from app.cache.usage import Usage
 from app.concurrency.single_flight import SingleFlight
 from app.concurrency.tasks import Tasks
@@ -92,6 +93,7 @@ class ChunkCache:
         self._unmoved: WeakValueDictionary[Path, Entry] = WeakValueDictionary()
         self._tasks = Tasks()
         self.checks_ahead = ChecksAhead(threads, self._tasks, clock, self.is_fresh)
+        self.transit = Transit(self, threads, self._tasks)
         self._is_handed_over = False
 
     @asynccontextmanager
@@ -267,7 +269,7 @@ class ChunkCache:
         return Entry(meta, None, scratch_in=self.layout.scratch)
 
     def commit(self, entry: Entry, index: int, checksum: bytes) -> None:
-        """Record that chunk `index` is in the data file and hashes to `checksum`."""
+        """Record that chunk `index` is in its file and hashes to `checksum`."""
         before = entry.held_bytes
         was_new = not entry.has(index)
         entry.commit(index, checksum, self.clock())
@@ -345,7 +347,7 @@ class ChunkCache:
     def evict(self, entry: Entry, chunks: range) -> None:
         """Remove chunks that the evictor has chosen."""
         before = entry.held_bytes
-        self._drop(entry, chunks, is_last=len(chunks) == entry.meta.chunks)
+        self.drop(entry, chunks, is_last=len(chunks) == entry.meta.chunks)
         self._evicted(before - entry.held_bytes)
 
     def clear_place(self, entry: Entry, index: int) -> None:
@@ -361,10 +363,10 @@ class ChunkCache:
         if self.is_kept(entry):
             entry.allow_overwriting(index)
         elif entry.is_separate(group := entry.group(index)):
-            self._drop(entry, group)
+            self.drop(entry, group)
 
-    def _drop(self, entry: Entry, chunks: range, *, is_last: bool = False) -> None:
-        """`is_last`: these are all chunks, and an idle entry is removed next, so it needs no hole."""
+    def drop(self, entry: Entry, chunks: range, *, is_last: bool = False) -> None:
+        """Remove chunks. `is_last`: these are all, and an idle entry is removed next, so it needs no hole."""
         known = self._entries.get(entry.meta.key) is entry
         before = entry.held_bytes
         offered_whole = advertised.is_whole(entry)
@@ -493,7 +495,7 @@ class ChunkCache:
             return False
         now = self.clock()
         span = entry.span(index)
-        file = entry.file()
+        file = entry.file_of(range(index, index + 1))
         with entry.pinned(index, index + 1):
             try:
                 # The thread refers to the file object, because a bare descriptor could be closed and its number reused.
@@ -512,5 +514,5 @@ class ChunkCache:
             return True
         log.warning("chunk %d of %s was corrupted on disk; it is fetched again", index, entry.meta.key)
         self._corrupt()
-        self._drop(entry, range(index, index + 1))
+        self.drop(entry, range(index, index + 1))
         return False

@@ -70,6 +70,8 @@ class Entry:
     `sources` has the sources of chunks that no client has read yet.
     `parts` has what scattered reads have fetched of missing chunks.
     `begun` has the chunks of which a failed fetch left the beginning.
+    `elsewhere` has the file of each chunk that is, or is being written, not in the data file but at the same position
+    in another (`transit`).
     `is_shared`: another process reads the data file too, so no holes are punched into it.
     `may_grow`: whether more chunks can be cached. Not after chunks were dropped on a file system without holes.
 
@@ -95,6 +97,7 @@ class Entry:
         self._pins: dict[int, int] = {}
         self.may_grow = True
         self.begun: dict[int, Begun] = {}
+        self.elsewhere: dict[int, OpenFile] = {}
         if folder is not None:
             self.states, self.checksums = read_records(folder / CHUNKS_FILE, meta.chunks)
         else:
@@ -202,7 +205,7 @@ class Entry:
         return False
 
     def file(self) -> OpenFile:
-        """The open data file. Raises OSError."""
+        """The open data file. The chunks of a blob may be in others: see `file_of`. Raises OSError."""
         held = self._file() if self._file is not None else None
         if held is None:
             if self.folder is not None:
@@ -216,6 +219,16 @@ class Entry:
             if self.folder is None:
                 self._kept_open = held
         return held
+
+    def file_of(self, chunks: range) -> OpenFile:
+        """The open file that has these chunks. Raises OSError, also if they are in different ones.
+
+        Its bytes stay valid while the chunks are pinned.
+        """
+        file = self.elsewhere.get(chunks.start)
+        if self.elsewhere and any(self.elsewhere.get(index) is not file for index in chunks):
+            raise OSError(f"chunks {chunks.start} to {chunks.stop - 1} of {self.meta.key} are in different files")
+        return file or self.file()
 
     def _hold(self, file: OpenFile) -> None:
         """Remember an open file while it is in use."""
@@ -290,7 +303,7 @@ class Entry:
         self.begun.clear()
 
     def commit(self, index: int, checksum: bytes, now: float) -> None:
-        """Record that chunk `index` is in the data file and hashes to `checksum`."""
+        """Record that chunk `index` is in its file and hashes to `checksum`."""
         self.begun.pop(index, None)
         self._compare(index, checksum)
         if not self.has(index):
@@ -313,6 +326,7 @@ class Entry:
 
     def drop(self, chunks: range) -> None:
         """Remove these chunks from the cache, and free as much of their disk space as possible now."""
+        needs_hole = any(index not in self.elsewhere for index in chunks)
         for index in chunks:
             if self.has(index):
                 self.present -= 1
@@ -321,11 +335,16 @@ class Entry:
                 self._set(index, GONE, self.checksum(index) or bytes(CHECKSUM_SIZE))
                 self.bits &= ~(1 << index)
                 self.sources.pop(index, None)
-                self._was_sent.add(index)
-            elif self.begun.pop(index, None) is not None:
-                self._was_sent.add(index)
-        if not any(map(self.is_pinned, chunks)):
+            elif self.begun.pop(index, None) is None:
+                continue
+            self._vacate(index)
+        if needs_hole and not any(map(self.is_pinned, chunks)):
             self._free_space(chunks)
+
+    def _vacate(self, index: int) -> None:
+        """Give up bytes that clients may have been sent. Those elsewhere matter only while someone reads them."""
+        if self.elsewhere.pop(index, None) is None or self.is_pinned(index):
+            self._was_sent.add(index)
 
     def _free_space(self, chunks: range) -> None:
         size = self.meta.chunk_size
@@ -360,7 +379,16 @@ class Entry:
 
     def is_writable(self, index: int) -> bool:
         """Whether chunk `index` may be written to the data file: clients were sent none of the bytes there."""
-        return self.may_grow and not self.has(index) and index not in self._was_sent
+        return not self.has(index) and self.has_free_place(index)
+
+    def has_free_place(self, index: int) -> bool:
+        """The same for a chunk that is elsewhere."""
+        return self.may_grow and index not in self._was_sent
+
+    def bring_home(self, index: int) -> None:
+        """Record that chunk `index`, which was elsewhere, was copied to the data file."""
+        del self.elsewhere[index]
+        self._set(index, PRESENT, self.checksum(index) or bytes(CHECKSUM_SIZE))
 
     def allow_overwriting(self, index: int) -> None:
         """Make chunk `index` writable without a hole, unless a client of a running process may still read its bytes.
@@ -377,7 +405,7 @@ class Entry:
         """
         if so_far is None:
             self.begun.pop(index, None)
-            self._was_sent.add(index)
+            self._vacate(index)
         else:
             before = self.begun.get(index)
             self.begun[index] = Begun(position, so_far, before.since if before else now)
@@ -386,7 +414,7 @@ class Entry:
         """Change the state of a chunk in memory and on disk.
 
         If the disk refuses it, the next start loads the old state. It hashes each chunk before its first use and so
-        detects the difference.
+        detects the difference. It will not find a chunk that is elsewhere, so that is recorded as gone.
         """
         self.states[index] = state
         self.checksums[index * CHECKSUM_SIZE : (index + 1) * CHECKSUM_SIZE] = checksum
@@ -394,7 +422,9 @@ class Entry:
             return
         try:
             records = self._records()  # The variable keeps the file open.
-            os.pwrite(records.fileno(), record(state, checksum), index * RECORD_SIZE)
+            os.pwrite(
+                records.fileno(), record(GONE if index in self.elsewhere else state, checksum), index * RECORD_SIZE
+            )
         except OSError as error:
             log.warning(
                 "the record of chunk %d of %s could not be written, so it is fetched again after a restart: %s",

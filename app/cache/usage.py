@@ -13,6 +13,7 @@ class Usage:
         kept: the `Meta.content_id` of content that is never evicted.
         used_bytes: of all chunks.
         kept_bytes: the part of them that is never evicted.
+        deleted_bytes: what containerd's deleted files take besides their chunks, while `transit` has them open.
         evictable: the entries that are not kept.
         empty: those of them without a cached chunk, oldest first.
     """
@@ -21,6 +22,7 @@ class Usage:
         self.kept = kept
         self.used_bytes = 0
         self.kept_bytes = 0
+        self.deleted_bytes = 0
         self.evictable: dict[Entry, None] = {}
         self.empty: OrderedDict[Entry, None] = OrderedDict()
         self._entry_count = 0
@@ -28,7 +30,7 @@ class Usage:
     @property
     def disk_bytes(self) -> int:
         """What the chunks and the files and folders of their entries take on disk."""
-        return self.used_bytes + overhead_of(self._entry_count)
+        return self.used_bytes + self.deleted_bytes + overhead_of(self._entry_count)
 
     @property
     def kept_disk_bytes(self) -> int:

@@ -54,6 +54,10 @@ in one of three ways:
     deferred   no run will bring it any more (`FetchDeferred`). Clients that still need it start a new run.
     failed     no source had it. Its clients get the error, except those with another credential, who try again.
 
+The cache decides which file a fill writes to. While containerd pulls a layer, that is usually memory, and the chunk
+later moves to containerd's own file (`app.cache.transit`). Runs and cursors do not notice. Only `prefetch` does: it
+pauses while containerd cannot keep up, and in a crowd prefers the chunks that containerd needs next.
+
 If a client leaves
 ------------------
 

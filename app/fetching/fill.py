@@ -5,7 +5,7 @@ from a trusted source (upstream) are released immediately. Bytes from a peer are
 the checksum that the peer named, so that no client receives data that was corrupted on the way. A peer can also forge
 the checksum, which only the verification of the whole detects (`proofs`).
 
-Only its fill writes a chunk to the data file, and never over bytes that clients were sent. The next fill resumes where
+Only its fill writes a new chunk to its file, and never over bytes that clients were sent. The next fill resumes where
 a failed one ended. If the place is not writable, the chunk passes through memory (`Entry.is_writable`).
 """
 
@@ -70,7 +70,7 @@ class Fill:
         try:
             if not entry.is_writable(index):
                 raise OSError("clients may still be reading the bytes that were there before")
-            self.where = entry.file(), 0
+            self.where = entry.file_of(range(index, index + 1)), 0
         except OSError as error:
             self.where = (self._memory(error), self.span.start)
             self.kept = False

@@ -439,6 +439,7 @@ class Flights:
         if (known := self._fills.get(entry, {}).get(index)) is not None:
             return known
         self._cache.clear_place(entry, index)
+        self._cache.transit.place(entry, index)
         fill = Fill(entry, index, location=content.location, loop=asyncio.get_running_loop())
         entry.pin(index, index + 1)
         self.cursors.pin(entry, index)
@@ -461,6 +462,8 @@ class Flights:
         entry.unpin(index, index + 1)
         if not entry.has(index) and (left := fill.left_in_file()) is not None:
             entry.leave(index, *left, self._cache.clock())
+        if not (entry.has(index) or index in entry.begun):
+            entry.elsewhere.pop(index, None)
         self._cache.release(len(fill.span))
 
     def land(self, content: Content, fill: Fill, sink: FillSink) -> None:

@@ -55,3 +55,9 @@ def next_in_order(wanted: int, first: int) -> int:
     if ahead:
         return first + (ahead & -ahead).bit_length() - 1
     return (wanted & -wanted).bit_length() - 1
+
+
+def next_ones(wanted: int, first: int, count: int) -> int:
+    """`wanted` with only the `count` bits from `next_in_order` on."""
+    start = next_in_order(wanted, first)
+    return wanted & ((1 << min(count, wanted.bit_length())) - 1) << start

@@ -10,12 +10,25 @@ registry that limits requests. They have a maximum size, because the client read
 SIGNED_RUNS = 8
 """A signed URL is fetched in as many runs as begin at once, because a later request may find the signature expired."""
 
+CHOICE_BYTES_MIN = 64 << 20
+"""A crowd may always choose among this many bytes."""
+
 
 def piece_of(chunk: int, size: int, chunk_size: int) -> range:
     """The chunks of the *piece* with this chunk. Nodes that fetch the same blob trade pieces, and each has one home."""
     length = 1 << (max(1, min(size // PIECES, PIECE_BYTES_MAX) // chunk_size).bit_length() - 1)
     first = chunk - chunk % length
     return range(first, first + length)
+
+
+def choice(size: int, chunk_size: int, *, others: int, postponed: int) -> int:
+    """Among how many chunks, from the first missing one, a node of a crowd chooses while containerd stores the layer.
+
+    containerd takes them in order, so the others have to wait in memory or be written twice. But each node needs pieces
+    to trade, and more of them if its last choices were `postponed`. With fewer than these, simulated crowds are slower.
+    """
+    pieces = 2 * (others + 1) ** 2
+    return max(pieces * len(piece_of(0, size, chunk_size)), CHOICE_BYTES_MIN // chunk_size) << min(postponed, 10)
 
 
 def alone(size: int, chunk_size: int, *, may_expire: bool) -> int:

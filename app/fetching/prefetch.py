@@ -2,10 +2,11 @@
 
 Each file is prefetched only once at a time, and the files of a host share a few turns (`hosts`). If a client reads a
 whole file, prefetching lasts while it reads. With `--prefetch`, it applies to every file that is read, and continues
-for a while after the last client has left. It waits while unread chunks fill its room (`cursors`), and as background
-work while clients need the link (`background`). It stops when the file is complete, when it no longer fits, when a
-chunk cannot be obtained, or when nobody has read the file for a while. If upstream refuses its credential, it continues
-with that of the next client who has another: tokens and signatures expire.
+for a while after the last client has left. It waits while unread chunks fill its room (`cursors`), while containerd
+cannot keep up with it (`app.cache.transit`), and as background work while clients need the link (`background`). It
+stops when the file is complete, when it no longer fits, when a chunk cannot be obtained, or when nobody has read the
+file for a while. If upstream refuses its credential, it continues with that of the next client who has another: tokens
+and signatures expire.
 
 If no other node fetches the file, prefetching goes on from the client's latest read. Otherwise the `Asker` chooses the
 chunks, because nodes need different ones to exchange. Only a file that is read whole or in sequence is fetched in runs:
@@ -28,10 +29,12 @@ from app.concurrency.tasks import Tasks
 from app.content.location import Location, same_access
 from app.content.source import Asker, Content, Want
 from app.errors import FetchDeferred, PeerdError, UpstreamRefused, UpstreamRejected, anew, without_frames
+from app.fetching import lengths
 from app.fetching.fetch import LOOK_SECONDS, Unwatched
 from app.fetching.fill import Fill
 from app.fetching.flights import Flights
 from app.fetching.hosts import PREFETCHES, Host
+from app.fetching.in_order import next_ones
 from app.fetching.pause import Pause
 from app.fetching.window import MOST
 
@@ -225,7 +228,7 @@ class Prefetcher:
                     if not self._may_fetch(entry):
                         continue
                     wanted = every & ~(entry.bits | self._flights.pending(entry))
-                    fill = await self._fetch_next(plan.content, entry, wanted) if wanted else None
+                    fill = await self._fetch_next(entry, wanted, postponed) if wanted else None
                     if fill is not None and _is_postponed(fill):  # Within the turn, or other workers would ask on.
                         await asyncio.sleep(busy_seconds(postponed, self._run_seconds))
             fill = fill or await self._flights.any_run_ended(entry)  # It may give back some of its chunks.
@@ -247,9 +250,14 @@ class Prefetcher:
             stop.refusal = without_frames(anew(failed.error))
         plan.has_failed = True
 
-    async def _fetch_next(self, content: Content, entry: Entry, wanted: int) -> Fill:
+    async def _fetch_next(self, entry: Entry, wanted: int, postponed: int) -> Fill:
         plan = self._plans[entry]
+        content = plan.content
         began = time.monotonic()
+        if self._cache.transit.is_pulled(entry):
+            meta = entry.meta
+            count = lengths.choice(meta.size, meta.chunk_size, others=self._asker.others(content), postponed=postponed)
+            wanted = next_ones(wanted, plan.first, count)
         index = self._asker.choose(content, wanted, plan.first)
         until = entry.meta.chunks if plan.whole else index + plan.scanned
         fill = self._flights.join(content, entry, index, Want(awaited=False, until=until, file_order=plan.file_order))
@@ -261,7 +269,8 @@ class Prefetcher:
     def _may_fetch(self, entry: Entry) -> bool:
         """Workers wait outside the host's turns, which other files need."""
         is_held = self._plans[entry].content.is_background and self._flights.context.background.is_held
-        return self._flights.has_room(entry) and not is_held
+        is_ahead = self._cache.transit.is_ahead(entry, self._flights.pending)
+        return self._flights.has_room(entry) and not (is_held or is_ahead)
 
     def _is_over(self, entry: Entry) -> bool:
         return entry.whole or self._plans[entry].has_failed or not self._is_wanted(entry)

@@ -40,7 +40,8 @@ TOGETHER = 4
 """For the same reason, hashing waits until this number of chunks is available, or all up to the end."""
 
 LEFT_SECONDS = 30.0
-"""How long after its last read a layer is still left to containerd, which must unpack the image before it lists it."""
+"""How long after its last read a layer is still left to containerd, which must unpack the image before it lists it.
+If the cache follows containerd's file, it waits for that instead: hashing would take the disk from the unpacking."""
 
 
 class _Running:
@@ -104,7 +105,8 @@ class Proofs:
         self._left[content.key] = content, entry, timer
 
     def _expire(self, content: Content, entry: Entry) -> None:
-        idle_seconds = 0.0 if entry.readers else self._cache.clock() - entry.last_read
+        is_in_use = entry.readers or self._cache.transit.is_stored(entry)
+        idle_seconds = 0.0 if is_in_use else self._cache.clock() - entry.last_read
         if idle_seconds < LEFT_SECONDS:
             self._leave(content, entry, LEFT_SECONDS - idle_seconds)
         else:
@@ -219,7 +221,7 @@ class Proofs:
             if not entry.has(index):
                 return fill.slice(fill.span.start, fill.span.stop)
         span = entry.span(index)
-        return Slice(entry.file(), span.start, len(span), SourceKind.CACHE)
+        return Slice(entry.file_of(range(index, index + 1)), span.start, len(span), SourceKind.CACHE)
 
     def _conclude(self, content: Content, entry: Entry, running: _Running) -> None:
         found = running.hash.hexdigest()

@@ -27,7 +27,7 @@ def wait_of(fill: Fill, fetch: Fetch, limits: Limits) -> Wait | None:
         return Wait("limit", "--cluster-upstream-limit")
     if limits.download.is_waiting(fetch.want):
         return Wait("limit", "--download-limit")
-    if fill.lock.locked():  # A thread holds it while it writes.
+    if fill.lock.locked() and fill.index not in fill.entry.elsewhere:  # A thread holds the lock while it writes.
         return DISK
     if fetch.state in {FetchState.QUEUED_FOR_UPSTREAM, FetchState.AT_UPSTREAM}:
         return UPSTREAM

@@ -132,8 +132,12 @@ class Documents:
 
 def bytes_of(entry: Entry, count_max: int = sys.maxsize) -> bytes:
     """The bytes of a document that `Documents` returned, or the first of them. Raises OSError."""
-    file = entry.file()  # The variable keeps the file open.
-    return os.pread(file.fileno(), min(entry.meta.size, count_max), 0)
+    stop = min(entry.meta.size, count_max)
+    pieces = []
+    for index, start in enumerate(range(0, stop, entry.meta.chunk_size)):
+        file = entry.file_of(range(index, index + 1))  # The variable keeps the file open.
+        pieces.append(os.pread(file.fileno(), min(entry.meta.chunk_size, stop - start), start))
+    return b"".join(pieces)
 
 
 def _key(digest: Digest, source: str, *, is_private: bool) -> ContentKey:

@@ -40,8 +40,8 @@ FOOTER_CHUNKS = 4
 SAVE_SECONDS = 5.0
 """How long after it has changed the order of a blob's reads is stored."""
 
-SLICE_CHUNKS = 64
-"""How many chunks one slice has at most. A slow client keeps all of them from being evicted."""
+SLICE_CHUNKS, TRANSIT_SLICE_CHUNKS = 64, 8
+"""How many chunks one slice has at most. A slow client keeps all of them from being evicted, or in memory."""
 
 
 @dataclass(slots=True)
@@ -130,7 +130,7 @@ class Reading:
                     self._check_ahead(read, range(stop, cursor.stop))
                     count = min(wanted.stop, entry.span(stop - 1).stop) - position
                     with entry.pinned(index, stop):
-                        yield Slice(entry.file(), position, count, entry.origin(index))
+                        yield Slice(entry.file_of(range(index, stop)), position, count, entry.origin(index))
                         entry.touch(index, stop, cache.clock())
                     position += count
                 elif not self._was_replaced(index):
@@ -218,10 +218,11 @@ class Reading:
         return max(index + 1, self._reader.slice_stop(self.entry, index, most))
 
     def _slice_chunks(self, *, is_prefetched: bool) -> int:
-        """The longest slice. Runs that follow this client move on only between two slices."""
+        """The longest slice. Runs that follow this client move on only between two slices, and so does the window."""
         flights = self._reader.flights
         is_followed = flights.is_fetching(self.entry) and not (is_prefetched and flights.has_room(self.entry))
-        return 1 if is_followed else SLICE_CHUNKS
+        longest = TRANSIT_SLICE_CHUNKS if self.entry.elsewhere else SLICE_CHUNKS
+        return 1 if is_followed else longest
 
     def _was_replaced(self, index: int) -> bool:
         """Whether another fetch has brought a chunk since its check failed."""
@@ -340,7 +341,7 @@ class Reader:
         if stop == meta.size and meta.digest is not None and not meta.verified:
             return None  # `Reading` holds the end back until the whole is verified.
         if self.slice_stop(entry, first, end) == end:
-            held: Slice | None = Slice(entry.file(), start, stop - start, entry.origin(first))
+            held: Slice | None = Slice(entry.file_of(range(first, end)), start, stop - start, entry.origin(first))
         else:
             held = None if entry.parts is None else entry.parts.read(ByteRange(start, stop))
         if held is None:
@@ -363,20 +364,23 @@ class Reader:
         self.was_left(entry)
 
     def slice_stop(self, entry: Entry, first: int, stop: int) -> int:
-        """The end of the chunks from `first` that can be one slice: cached, just checked, from one source."""
+        """The end of the chunks from `first` that can be one slice: cached, just checked, of one source and file."""
         states = entry.states
         checked_at = entry.checked_at
         sources = entry.sources
+        elsewhere = entry.elsewhere
         index = first
         stop = min(stop, first + SLICE_CHUNKS)
         fresh_since = self.cache.clock() - TRUST_SECONDS
         source = sources.get(first)
+        file = elsewhere.get(first)
         while (
             index < stop
             and states[index] == PRESENT
             and checked_at[index]
             and checked_at[index] > fresh_since
             and sources.get(index) is source
+            and elsewhere.get(index) is file
         ):
             index += 1
         return index

@@ -171,7 +171,7 @@ async def get_blob(
     if request.method == "HEAD":
         return Response(headers={**headers, "Content-Length": str(size), "Content-Type": _BLOB_TYPE})
     if is_pull := clients.is_containerd(request.scope["headers"]):
-        found = _for_containerd(request, found)
+        found = await _for_containerd(request, found, wanted)
         node.own_pulls.requested(location, found.entry)
     content = FoundContent(found, headers, _BLOB_TYPE, "blob", node.access, node.transfers, node.mirror_timeout)
     if is_pull:
@@ -183,12 +183,18 @@ async def get_blob(
     return await content.respond(requested, request.scope, time.monotonic() - began)
 
 
-def _for_containerd(request: Request, found: Found) -> Found:
-    """Have even a freshly cached layer checked: containerd asks only once for it, unless its pull has failed."""
-    if found.entry is not None and found.entry.whole and clients.falls_back(request.scope["headers"]):
-        found.entry.distrust(0, found.entry.meta.chunks)
-    has_files = node_of(request).store.has_files
-    return replace(found, content=replace(found.content, is_for_containerd=has_files))
+async def _for_containerd(request: Request, found: Found, digest: Digest) -> Found:
+    """Let the cache use the file to which containerd writes the layer.
+
+    Have even a freshly cached layer checked: containerd asks only once for it, unless its pull has failed.
+    """
+    node = node_of(request)
+    if (entry := found.entry) is not None:
+        if entry.whole and clients.falls_back(request.scope["headers"]):
+            entry.distrust(0, entry.meta.chunks)
+        if node.cache.transit.is_useful(entry) and (file := await node.store.open_ingest(digest)) is not None:
+            node.cache.transit.begin(entry, file)
+    return replace(found, content=replace(found.content, is_for_containerd=node.store.has_files))
 
 
 async def list_referrers(

@@ -146,7 +146,7 @@ class GuideRoutes:
                     for index in chunks:
                         if not await check_anew(self.cache, entry, index):
                             raise FileNotFoundError(f"chunk {index} is not cached")
-                    found = Slice(entry.file(), span.start, len(span), SourceKind.CACHE)
+                    found = Slice(entry.file_of(chunks), span.start, len(span), SourceKind.CACHE)
                 slices.append(found)
             return await self.threads.disk(_with_checksum, slices)
 

@@ -17,8 +17,8 @@ from itertools import groupby
 from app.cache.advertised import STRETCH_SIZE_BYTES
 from app.content.source import Want
 from app.fetching.hosts import PREFETCHES, Queue, prefetches
-from app.fetching.in_order import next_in_order
-from app.fetching.lengths import alone, piece_of
+from app.fetching.in_order import next_in_order, next_ones
+from app.fetching.lengths import alone, choice, piece_of
 from app.fetching.prefetch import busy_seconds
 from app.fetching.window import Window
 from app.swarm.client.peers import SILENT_SECONDS
@@ -143,7 +143,9 @@ class Node:
                 running.waiters.append(lambda _landed: self._work(holding))
             return
         chunk = 0
-        if self._choices.by_chance and self._others(holding):
+        if self._choices.by_chance and (others := self._others(holding)):
+            size = holding.content.chunks * CHUNK_SIZE_BYTES
+            wanted = next_ones(wanted, 0, choice(size, CHUNK_SIZE_BYTES, others=others, postponed=postponed))
             chunk = _piece_of(
                 holding, self.bitfields.choose(holding.content.name, wanted, self.ranking.is_occupied)
             ).start

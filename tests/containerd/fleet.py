@@ -150,6 +150,11 @@ class Machine:
         sources = ("cache", "containerd", "peer", "upstream")
         return {source: self.node.metric("peerd_served_bytes_total", source=source) for source in sources}
 
+    def written(self) -> int:
+        """Bytes that the node has written to files on a disk, even if they never reached it (proc(5), write_bytes)."""
+        counters = Path(f"/proc/{self.node.program.pid}/io").read_text().splitlines()
+        return int(dict(line.split(": ") for line in counters)["write_bytes"])
+
     def transferred(self) -> int:
         """Bytes of blobs that the node has sent in transfers that are still running."""
         running = [one for one in self.node.transfers() if one["state"] == "running"]

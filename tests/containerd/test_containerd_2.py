@@ -101,6 +101,7 @@ def test_second_and_third_pull_come_from_peers(fleet: Fleet) -> None:
     name = fleet.registry.publish(image, "team/private")
     size = sum(map(len, image.blobs.values()))
     first, *others = fleet.machines
+    written = first.written()
     pull(first, name, image)
     for machine in others:
         fleet.wait_until_advertised()
@@ -108,6 +109,7 @@ def test_second_and_third_pull_come_from_peers(fleet: Fleet) -> None:
         pull(machine, name, image)
         assert fleet.registry.sent(image) - from_registry <= 0.05 * size
         assert uploaded_bytes(fleet) - from_peers >= 0.95 * size
+    first.node.program.wait_until(lambda: first.written() - written >= 0.95 * size, "with its own copy")
 
 
 def test_pull_without_credential_gets_no_bytes(fleet: Fleet) -> None:
@@ -176,8 +178,9 @@ def test_pull_from_peer_with_each_configuration(
     assert installed.exit_code == 0, installed.output
 
     from_registry, from_peers = fleet.registry.sent(image), uploaded_bytes(fleet)
-    containerd_log = len(containerd.log())
+    containerd_log, written = len(containerd.log()), machine.written()
     assert pull_image(containerd.socket, name, USER, PASSWORD) == str(image.config)
+    assert machine.written() - written < LAYER_BYTES // 2, "only containerd writes the layers"
     assert machine.has(image)
     assert fleet.registry.sent(image) == from_registry
     assert uploaded_bytes(fleet) - from_peers >= sum(len(image.blobs[layer]) for layer in image.layers)

@@ -115,8 +115,10 @@ def frozen(machine: Machine) -> Iterator[None]:
 
 
 def test_no_fault(a: Machine, b: Machine, note: Note) -> None:
+    written = b.written()
     with a.node.counting("peerd_uploaded_bytes_total", AtLeast(2 * LAYER_BYTES)):
         seconds = b.pull(NAME)
+    assert b.written() - written < LAYER_BYTES, "only containerd writes the layers"
     note(b, seconds)
 
 

@@ -229,7 +229,7 @@ async def test_verified_chunk_is_refetched_only_with_the_same_checksum(tmp_path:
         content, entry = core.content(DATA, digest=Digest.of(DATA))
         assert await core.read(content, entry) == DATA
         assert entry.verified
-        core.cache._drop(entry, range(2, 3))
+        core.cache.drop(entry, range(2, 3))
         peers.behaviours, upstream.behaviours = [Behaviour(consistent_liar)], []
         with pytest.raises(Unobtainable):
             await core.read(content, entry, ByteRange(2 * CHUNK, 3 * CHUNK))
@@ -562,7 +562,7 @@ async def test_pass_with_other_bytes_does_not_change_verified_content(tmp_path: 
         content, entry = core.content(DATA, digest=Digest.of(DATA))
         assert await core.read(content, entry) == DATA
         for index in range(entry.meta.chunks):
-            core.cache._drop(entry, range(index, index + 1))
+            core.cache.drop(entry, range(index, index + 1))
         upstream.data, upstream.behaviours = pattern(len(DATA), seed=7), [Behaviour(ignores_ranges)]
         with pytest.raises(PeerdError):
             await core.read(content, entry)

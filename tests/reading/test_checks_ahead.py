@@ -73,7 +73,7 @@ async def test_chunks_that_are_evicted_during_their_check_are_fetched_again(tmp_
         with core.reader.reading(content, entry) as reading:
             async with aclosing(reading.slices()) as slices:
                 first = (await anext(slices)).read()
-                core.cache._drop(entry, range(4, 20))
+                core.cache.drop(entry, range(4, 20))
                 assert await checked(core, entry) == [*range(4), *range(20, 1 + AHEAD_CHUNKS)]
                 assert first + await rest_of(slices) == DATA
         await core.assert_nothing_is_left_behind()

@@ -186,7 +186,7 @@ async def test_refetched_chunk_is_hashed_again(tmp_path: Path) -> None:
         for index in range(3):
             await core.flights.landed(content, entry, index)
         await core.settled()
-        core.cache._drop(entry, range(1, 2))
+        core.cache.drop(entry, range(1, 2))
         peers.behaviours = [Behaviour(consistent_liar)]
         await core.flights.landed(content, entry, 1)
         peers.behaviours = []
@@ -208,7 +208,7 @@ async def test_client_that_received_wrong_bytes_is_aborted(tmp_path: Path) -> No
             peers.behaviours = []
             for index in range(entry.meta.chunks):
                 if entry.has(index):
-                    core.cache._drop(entry, range(index, index + 1))
+                    core.cache.drop(entry, range(index, index + 1))
             with pytest.raises(DigestMismatch):
                 async for _ in slices:
                     pass

@@ -118,7 +118,7 @@ async def test_length_of_a_run(tmp_path: Path, first: int, until: str, expected:
     data, clock = pattern(26 * CHUNK + 5), Clock()
     async with running_core(tmp_path, [FakeSource(data)], chunk_size=CHUNK, clock=clock) as it:
         content, entry = await cached(it, data)
-        it.cache._drop(entry, range(20, 21))
+        it.cache.drop(entry, range(20, 21))
         assert await run_from(listener_of(it), content.key, data, first, until) == expected
         await it.assert_nothing_is_left_behind()
 

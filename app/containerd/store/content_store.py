@@ -25,6 +25,7 @@ from app.cache.hashing import ChunkHash
 from app.cache.open_file import OpenFile
 from app.containerd.config import Release, find_content_dir
 from app.containerd.store.api import BlobAbsent, ContainerdApi, ContainerdUnavailable
+from app.containerd.store.ingests import open_ingest
 from app.containerd.store.inventory import (
     Change,
     HeldBlob,
@@ -210,6 +211,13 @@ class ContainerdStore:
         """
         blob = self.shared(digest)
         return self._open(blob) if blob is not None else None
+
+    async def open_ingest(self, digest: Digest) -> OpenFile | None:
+        """The file to which containerd is writing a blob, shared or not. None if there is no readable one."""
+        if self._content_dir is None:
+            return None
+        loop = asyncio.get_running_loop()
+        return await loop.run_in_executor(self._executor, open_ingest, self._content_dir, self._namespace, digest)
 
     def withdraw_deleted(self, digest: Digest) -> None:
         """Withdraw a shared blob whose file was deleted. Blocks while the file is looked for."""

@@ -336,7 +336,7 @@ class PeerListener:
         if not self._admission.admit(name, chunks.start, len(span), is_awaited=bool(asked.wait_seconds)):
             return self._decline(503, entry, span.start, self._admission.alternates(name, chunks.start, asker))
         try:
-            file = entry.file()
+            file = entry.file_of(chunks)
             checksum = entry.checksum(chunks.start)
             if span != entry.span(chunks.start):  # A block, or the other node uses another chunk size.
                 checksum = await self._threads.disk(hash_of, file.fileno(), span)
@@ -373,7 +373,8 @@ class PeerListener:
         checksums: list[bytes] = []
         piece = piece_of(chunks.start - 1, entry.meta.size, entry.meta.chunk_size)
         for index in chunks:
-            checksum = entry.checksum(index) if entry.has(index) else None
+            is_in_same_file = entry.elsewhere.get(index) is entry.elsewhere.get(index - 1)
+            checksum = entry.checksum(index) if entry.has(index) and is_in_same_file else None
             size = len(entry.span(index))
             if checksum is None or not self._admission.admit_more(size, is_same_piece=index in piece):
                 break

@@ -1,0 +1,44 @@
+"""Keeps a layer that containerd pulls from being written to the disk twice (docs/decisions/0019).
+
+Theory of operation
+===================
+
+containerd writes a layer to a file from its first byte to its last, and renames that file when it is complete. From
+containerd's request until the cache has no more use for that file, the layer is *in transit*. Its chunks are fetched,
+counted, advertised and evicted as any others. Only their bytes may be *elsewhere* than in the entry's data file:
+
+    place               event                                                   next place
+    -----------------   -----------------------------------------------------   ---------------------------
+    none                its fetch begins, and the `window` has room             the window, which is memory
+                        its fetch begins otherwise                              the data file, for good
+                        containerd's file has it, and its checksum is known     containerd's file
+    the window          containerd's file has it, with our checksum             containerd's file
+                        containerd has not written for 5 s                      the data file
+    containerd's file   the file of a repeated pull has it                      that file
+                        containerd lists the image, and so shares its file      none: the entry is replaced
+                        containerd has deleted the file, and the node is calm   the data file
+                        neither has happened within ten minutes                 the data file
+    any                 the layer becomes kept content                          the data file
+
+So the window never limits a download: what does not fit is written twice. Prefetching only pauses while containerd is
+the slower of the two.
+
+containerd deletes its file after a cancelled pull, and after each pull if it discards layers. The open file keeps its
+bytes, so they count for the quota from the beginning. They are copied slowly, after the pod has started. If the cache
+has no room for two copies, the deleted file serves as the only one. It is closed when any of its chunks is evicted,
+because only that frees its space.
+
+On disk, a chunk that is elsewhere has the record of an evicted one. After a restart it is missing, unless containerd
+resumes its pull. Nothing is ever written to containerd's file.
+
+The modules
+-----------
+
+    `layers`   all layers in transit, and the task that moves the chunks of each
+    `window`   the memory
+    `files`    blocking work on the files
+"""
+
+from app.cache.transit.layers import Transit
+
+__all__ = ["Transit"]

@@ -1,0 +1,44 @@
+"""Blocking work on the files of a layer in transit. Threads get file objects, which keep their descriptors valid."""
+
+import os
+from collections.abc import Sequence
+from contextlib import suppress
+
+from app.cache.hashing import hash_of, pieces_of
+from app.cache.open_file import OpenFile
+from app.content.byte_range import ByteRange
+
+
+def checksums_in(file: OpenFile, spans: Sequence[ByteRange]) -> list[bytes | None]:
+    """The checksum of each span, or None for all if the file cannot be read."""
+    try:
+        return [hash_of(file.fileno(), span) for span in spans]
+    except OSError:
+        return [None] * len(spans)
+
+
+def free(memory: OpenFile, spans: Sequence[ByteRange]) -> None:
+    """Free the memory of these spans."""
+    for span in spans:
+        memory.punch(span.start, len(span))
+
+
+def copy(sources: Sequence[tuple[OpenFile, ByteRange]], target: OpenFile, *, waits_for_disk: bool) -> None:
+    """Copy spans of files to the same positions in `target`. Raises OSError, and then leaves none of them there."""
+    try:
+        for source, span in sources:
+            _copy_span(source, span, target)
+        if waits_for_disk:
+            os.fdatasync(target.fileno())
+    except (OSError, EOFError) as error:
+        with suppress(OSError):
+            free(target, [span for _, span in sources])
+        raise OSError(str(error)) from error
+
+
+def _copy_span(source: OpenFile, span: ByteRange, target: OpenFile) -> None:
+    target.reserve(span.start, len(span))
+    position = span.start
+    for piece in pieces_of(source.fileno(), span):
+        target.write(piece, position)
+        position += len(piece)

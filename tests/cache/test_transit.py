@@ -1,0 +1,314 @@
+"""A layer that containerd stores is not written to the cache, unless the cache needs its own copy."""
+
+import asyncio
+import errno
+import os
+from collections.abc import AsyncIterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import aclosing, asynccontextmanager
+from dataclasses import dataclass, replace
+from pathlib import Path
+from unittest.mock import patch
+
+import pytest
+
+from app.cache.entry import Entry
+from app.cache.open_file import DataFile, OpenFile
+from app.cache.transit import layers
+from app.cache.transit.layers import CALM_SECONDS, LISTING_SECONDS_MAX, STALL_SECONDS
+from app.cache.transit.window import WINDOW_BYTES_MAX, window_bytes
+from app.content.byte_range import ByteRange
+from app.content.digest import Digest
+from app.content.source import Content, SourceKind
+from app.errors import DigestMismatch
+from app.reading.documents import bytes_of
+from tests.content.core import Behaviour, FakeSource, RunningCore, dies, good, no_file_left_open, pattern, running_core
+from tests.support.waiting import until
+
+pytestmark = pytest.mark.usefixtures("small_folios", "quick_polls")
+
+CHUNK = 4096
+CHUNKS, WINDOW_CHUNKS = 100, 48
+DATA = pattern(CHUNKS * CHUNK - 7)
+HALF = CHUNKS // 2
+
+
+@pytest.fixture
+def quick_polls(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(layers, "BUSY_POLL_SECONDS", 0.002)
+    monkeypatch.setattr(layers, "IDLE_POLL_SECONDS", 0.002)
+    monkeypatch.setattr("app.fetching.prefetch.LOOK_SECONDS", 0.002)
+
+
+@dataclass
+class Layer:
+    """A layer in a cache, and a stand-in for containerd, which writes it to `path`."""
+
+    core: RunningCore
+    content: Content
+    entry: Entry
+    path: Path
+
+    async def pull(self, chunks: int = CHUNKS, *, changed: bytes = b"") -> None:
+        """Continue the file up to this chunk, and leave. With `changed`, the file gets those bytes instead."""
+        stop = min(chunks * CHUNK, len(DATA))
+        with self.path.open("ab", buffering=0) as file, self.core.reader.reading(self.content, self.entry) as reading:
+            self.core.cache.transit.begin(self.entry, OpenFile(os.open(self.path, os.O_RDONLY)))
+            async with aclosing(reading.slices(ByteRange(file.tell(), len(DATA)))) as slices:
+                while file.tell() < stop:
+                    data = (await anext(slices)).read()[: stop - file.tell()]
+                    file.write(changed[file.tell() :][: len(data)] or data)
+                    await asyncio.sleep(0.001)  # Slower than the source.
+        await self.core.settled()
+        await self.looked()
+
+    async def looked(self) -> None:
+        """Wait until the layer's task has examined containerd's file, and has made a whole round after that."""
+        transit = self.core.cache.transit
+        with patch.object(transit, "_look", wraps=transit._look) as look:
+            await until(lambda: not len(transit) or look.called)
+            await until(lambda: not any(one.file and one.next_to_examine() for one in transit._layers.values()))
+            look.reset_mock()
+            await until(lambda: not len(transit) or look.call_count > 1)
+            look.reset_mock()  # Its calls refer to the layer's files.
+
+    async def after(self, seconds: float) -> None:
+        self.core.clock.now += seconds
+        await self.looked()
+
+    async def delete(self) -> None:
+        self.path.unlink()
+        await until(lambda: all(layer.file is None for layer in self.core.cache.transit._layers.values()))
+
+    async def ended(self) -> None:
+        await until(lambda: not len(self.core.cache.transit))
+        assert not self.entry.elsewhere
+        assert self.core.cache.usage.deleted_bytes == 0
+
+    @property
+    def written(self) -> int:
+        """How many chunks the data file has."""
+        data = (self.entry.folder / "data").read_bytes()
+        return sum(any(data[start : start + CHUNK]) for start in range(0, len(data), CHUNK))
+
+    @property
+    def received(self) -> int:
+        return self.core.counts.received[SourceKind.UPSTREAM]
+
+    async def read(self) -> bytes:
+        """What another client gets."""
+        return await self.core.read(replace(self.content, is_for_containerd=False), self.entry)
+
+
+@asynccontextmanager
+async def new_layer(folder: Path, source: FakeSource | None = None, quota: int = 1000) -> AsyncIterator[Layer]:
+    """One thread fetches, so that chunks arrive in order."""
+    source = source or FakeSource(DATA)
+    with ThreadPoolExecutor(1) as source.executor:
+        async with running_core(folder / "cache", [source], quota=quota * CHUNK, chunk_size=CHUNK) as core:
+            core.cache.transit.window_chunks = WINDOW_CHUNKS
+            content, entry = core.content(DATA, digest=Digest.of(DATA))
+            yield Layer(core, replace(content, is_for_containerd=True), entry, folder / "ingest")
+
+
+@pytest.mark.parametrize("right", [None, 1000], ids=["at once", "from two sources"])
+async def test_layer_larger_than_the_window_is_served_but_not_written(tmp_path: Path, right: int | None) -> None:
+    source = FakeSource(DATA, [Behaviour(dies, right), Behaviour(good)]) if right else None
+    async with new_layer(tmp_path, source) as layer:
+        await layer.pull()
+        assert layer.path.read_bytes() == DATA
+        layer.path.rename(tmp_path / "blob")
+        await layer.after(LISTING_SECONDS_MAX - 1)
+        assert await layer.read() == bytes_of(layer.entry) == DATA
+        assert (layer.written, layer.received, layer.entry.verified) == (0, len(DATA), True)
+        (memory,) = (one.memory for one in layer.core.cache.transit._layers.values())
+        await until(lambda: os.fstat(memory.fileno()).st_blocks * 512 <= CHUNK)
+
+
+async def test_layer_is_not_hashed_while_containerd_unpacks_it(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("app.fetching.proofs.LEFT_SECONDS", 0.001)
+    async with new_layer(tmp_path) as layer:
+        await layer.pull()
+        await layer.after(LISTING_SECONDS_MAX - 1)
+        await layer.core.settled()
+        assert not layer.entry.verified
+        await layer.delete()
+        await until(lambda: layer.entry.verified)
+
+
+async def test_files_are_closed_when_the_entry_is_replaced(tmp_path: Path) -> None:
+    async with new_layer(tmp_path) as layer:
+        with no_file_left_open():
+            await layer.pull()
+            with layer.core.reader.reading(layer.content, layer.entry):
+                layer.core.cache.forget(layer.entry)
+                await layer.looked()
+                assert await layer.read() == DATA, "a client can finish"
+            await layer.ended()
+            assert layer.received == len(DATA)
+            layer.entry.close()
+
+
+async def test_chunks_beyond_the_window_are_written(tmp_path: Path) -> None:
+    async with new_layer(tmp_path) as layer:
+        layer.path.touch()
+        layer.core.cache.transit.begin(layer.entry, OpenFile(os.open(layer.path, os.O_RDONLY)))
+        assert await layer.read() == DATA
+        await layer.core.settled()
+        assert layer.written == CHUNKS - WINDOW_CHUNKS
+        await layer.after(STALL_SECONDS)
+        await layer.ended()
+        assert layer.written == CHUNKS
+
+
+@pytest.mark.parametrize("reason", ["discarded", "never listed", "kept"])
+async def test_cache_gets_its_own_copy(tmp_path: Path, reason: str) -> None:
+    async with new_layer(tmp_path) as layer:
+        await layer.pull()
+        if reason == "kept":
+            layer.core.cache.keep(frozenset([layer.entry.meta.content_id]))
+            await layer.core.cache.transit.wait_if_kept(layer.entry)
+            assert layer.written == CHUNKS
+        elif reason == "discarded":
+            await layer.delete()
+            await layer.after(CALM_SECONDS - 1)
+            assert (layer.written, layer.core.cache.used_bytes) == (0, len(DATA)), "the pod starts first"
+            await layer.after(1)
+        else:
+            await layer.after(LISTING_SECONDS_MAX)
+        await layer.ended()
+    async with new_layer(tmp_path, FakeSource(DATA, [])) as restarted:
+        assert await restarted.read() == DATA
+
+
+@pytest.mark.parametrize("pause", [0, STALL_SECONDS, CALM_SECONDS])
+@pytest.mark.parametrize("is_deleted", [True, False], ids=["deleted", "resumed"])
+async def test_cancelled_pull_is_repeated_without_upstream(tmp_path: Path, is_deleted: bool, pause: float) -> None:
+    async with new_layer(tmp_path) as layer:
+        await layer.pull(HALF)
+        if is_deleted:
+            await layer.delete()
+        await layer.after(pause)
+        await layer.pull()
+        assert (layer.path.read_bytes(), layer.received) == (DATA, len(DATA))
+        await until(lambda: all(os.fstat(file.fileno()).st_nlink for file in layer.entry.elsewhere.values()))
+        assert await layer.read() == DATA
+
+
+async def test_resumed_pull_finds_the_chunks_of_a_former_process(tmp_path: Path) -> None:
+    async with new_layer(tmp_path) as layer:
+        await layer.pull(HALF)
+    async with new_layer(tmp_path) as layer:
+        assert not layer.entry.present
+        await layer.pull()
+        assert await layer.read() == layer.path.read_bytes() == DATA
+        assert layer.received == len(DATA) - HALF * CHUNK
+
+
+async def test_other_bytes_in_the_file_of_containerd_are_never_served(tmp_path: Path) -> None:
+    """Otherwise a client that names the digest of a private layer would get that from containerd's file."""
+    async with new_layer(tmp_path) as layer:
+        await layer.pull(HALF // 4, changed=pattern(len(DATA), seed=1))
+        assert await layer.read() == DATA
+        await layer.after(STALL_SECONDS)
+        await layer.ended()
+        assert (layer.written, layer.received) == (CHUNKS, len(DATA))
+
+
+async def test_truncated_file_is_not_read(tmp_path: Path) -> None:
+    async with new_layer(tmp_path) as layer:
+        await layer.pull(HALF)
+        layer.path.write_bytes(b"")
+        await until(lambda: not layer.entry.has(0))
+        await layer.pull()
+        assert await layer.read() == layer.path.read_bytes() == DATA
+
+
+async def test_wrong_layer_is_found_in_the_file_of_containerd(tmp_path: Path) -> None:
+    async with new_layer(tmp_path, FakeSource(b"?" + DATA[1:])) as layer:
+        await layer.pull()
+        await layer.delete()
+        with pytest.raises(DigestMismatch):
+            await layer.pull()
+        await layer.ended()
+        assert len(layer.core.cache) == 0
+
+
+async def test_deleted_file_is_the_only_copy_until_its_space_is_needed(tmp_path: Path) -> None:
+    async with new_layer(tmp_path, quota=150) as layer:
+        await layer.pull()
+        await layer.delete()
+        await layer.after(LISTING_SECONDS_MAX)
+        assert await layer.read() == DATA
+        assert (layer.written, layer.received, layer.core.cache.used_bytes) == (0, len(DATA), len(DATA))
+        layer.core.cache.make_room(60 * CHUNK)
+        await layer.ended()
+        assert layer.core.cache.used_bytes == 0
+
+
+async def test_deleted_file_that_exceeds_the_cache_is_closed(tmp_path: Path) -> None:
+    async with new_layer(tmp_path, quota=32) as layer:
+        await layer.pull()
+        assert (layer.path.read_bytes(), layer.written, layer.received) == (DATA, 0, len(DATA))
+        await layer.delete()
+        await layer.ended()
+
+
+async def test_deleted_file_counts_with_its_whole_size(tmp_path: Path) -> None:
+    async with new_layer(tmp_path) as layer:
+        await layer.core.read(layer.content, layer.entry, ByteRange(0, HALF * CHUNK))
+        await layer.pull()
+        await layer.delete()
+        usage = layer.core.cache.usage
+        await until(lambda: usage.disk_bytes > len(DATA) + (HALF - 1) * CHUNK)
+        await layer.after(CALM_SECONDS)
+        await layer.ended()
+        assert usage.disk_bytes == len(DATA)
+
+
+async def test_copy_that_the_disk_refuses_is_given_up(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    def refuse(*_: object) -> None:
+        raise OSError(errno.ENOSPC, "No space left on device")
+
+    async with new_layer(tmp_path) as layer:
+        await layer.pull()
+        await layer.delete()
+        with monkeypatch.context() as full:
+            full.setattr(DataFile, "write", refuse)
+            await layer.after(CALM_SECONDS)
+            await layer.ended()
+        assert layer.core.cache.used_bytes == 0
+        assert await layer.read() == DATA
+
+
+async def test_nothing_is_written_after_a_handover(tmp_path: Path) -> None:
+    async with new_layer(tmp_path) as layer:
+        await layer.pull(HALF)
+        data = layer.entry.folder / "data"
+        with layer.core.reader.reading(layer.content, layer.entry):
+            layer.core.cache.hand_over()
+            await layer.delete()
+            await layer.after(LISTING_SECONDS_MAX)
+            assert await layer.read() == DATA
+        await layer.ended()
+        assert not data.read_bytes()
+
+
+@pytest.mark.parametrize(
+    ("cgroups", "files", "mib"),
+    [
+        pytest.param("0::/", {"memory.max": 256 << 20}, 64, id="container"),
+        pytest.param("0::/a/b", {"a/memory.max": 128 << 20, "a/b/memory.max": "max"}, 32, id="limit of an ancestor"),
+        pytest.param("2:cpu:/\n1:memory:/pod", {"memory/memory.limit_in_bytes": 256 << 20}, 64, id="version 1"),
+        pytest.param("0::/", {"memory.max": "max"}, WINDOW_BYTES_MAX >> 20, id="no limit"),
+    ],
+)
+def test_window_fits_into_the_memory_limit(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, cgroups: str, files: dict[str, object], mib: int
+) -> None:
+    monkeypatch.setattr("app.cache.transit.window.MACHINE_SHARE", 1.0)
+    texts = {"proc/self/cgroup": cgroups} | {f"sys/fs/cgroup/{name}": value for name, value in files.items()}
+    for name, value in texts.items():
+        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
+        (tmp_path / name).write_text(f"{value}\n")
+    assert window_bytes(tmp_path) == mib << 20
