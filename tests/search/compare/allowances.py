@@ -1,7 +1,7 @@
 """What a pull or a download may cost with peerd: the table of allowances in docs/differences.md. Pure."""
 
 from tests.search.compare.costs import Cost
-from tests.search.compare.machines import CONTENT_BYTES, Result
+from tests.search.compare.machines import Result, content_bytes
 from tests.search.compare.situations import MACHINES, Situation
 from tests.search.compare.workloads import CHUNK, File, Workload
 
@@ -21,7 +21,7 @@ def allowed_for_pull(situation: Situation, number: int, without: Result) -> Cost
     has_outage = bool(statuses & {429, 500, 503})
     copies = 1 if all(server.has_ranges for server in servers) else 3  # The sockets hold all of an aborted response.
     return Cost(
-        sent_bytes=max(direct.sent_bytes, copies * CONTENT_BYTES * 1.03),  # With the archive's headers and the config.
+        sent_bytes=max(direct.sent_bytes, copies * content_bytes(situation) * 1.03),  # With headers and config.
         requests=direct.requests + hosts * (12 if is_plain else 80 if has_outage else 40 if fails else 24),
         challenges=direct.challenges + len(servers) * (len(MACHINES) if is_plain else 20 * logins),
         tokens=1 if is_plain else 6 * logins,

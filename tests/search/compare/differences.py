@@ -122,10 +122,13 @@ def differences(
 
 
 def _could_be_shared(one: Difference) -> bool:
-    """Whether a machine had all the bytes."""
+    """Whether a machine had all the bytes, or its node got them for a cancelled pull."""
     if one.situation.is_file:
         is_moved = any(change.kind == "moved" for change in one.changes)
         return not is_moved and any(pull.what == "file" for pull in one.earlier)
+    was_cancelled = one.number > 0 and one.all_with[0].error == "cancelled"
+    if was_cancelled and one.with_peerd.got == "origin 1":
+        return True
     return any(pull.peerd == "runs" or not MACHINES[pull.machine].discards for pull in one.earlier)
 
 

@@ -142,7 +142,13 @@ class _Web(BaseHTTPRequestHandler):
         for name, value in {**reply.headers, "Content-Length": str(len(reply.body))}.items():
             self.send_header(name, value)
         self.end_headers()
-        if self.command != "HEAD":
+        if self.command == "HEAD":
+            return
+        if reply.hold is None:
             self.wfile.write(reply.body)
+        else:
+            self.wfile.write(reply.body[:-1])
+            reply.hold.wait()
+            self.wfile.write(reply.body[-1:])
 
     do_GET = do_HEAD = do_POST = _respond  # noqa: N815 -- the base class looks for these names

@@ -8,9 +8,10 @@ import json
 import re
 import shutil
 import subprocess
+import threading
 import time
 from collections.abc import Iterator, Sequence
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
 
@@ -18,7 +19,7 @@ import grpc
 
 from tests.containerd.daemon import Containerd
 from tests.containerd.fleet import HostedNode
-from tests.containerd.kubelet import pull_image
+from tests.containerd.kubelet import pull_image, pulling_image
 from tests.containerd.network import Host, network
 from tests.containerd.releases import containerd_1, containerd_2
 from tests.search.compare.costs import Clock, running_clock
@@ -30,9 +31,13 @@ from tests.support import made
 from tests.support.hosted import running_hosted_nodes
 from tests.support.needs import installed
 from tests.support.oci import build_image
+from tests.support.waiting import wait_until
 
 CONTENT_BYTES = 100_000
 """Of a layer or a file: two chunks for the nodes, and four parts for containerd."""
+
+_STORED_BYTES = 1 << 20
+"""containerd writes this many at once."""
 
 # Longer than nodes remember a tag, a consent or a refusal, and than they take to advertise content.
 _PAUSE_SECONDS = 2.5
@@ -44,6 +49,11 @@ _OPTIONS = (
     *("--upstream-allow", f"*-auth.{DOMAIN}", "--hosts", "_default"),
 )
 _CURL = {"file": [], "range": ["--range", "70000-70999"], "suffix": ["--range", "-500"], "head": ["--head"]}
+
+
+def content_bytes(situation: Situation) -> int:
+    """The size of the layer or the file."""
+    return CONTENT_BYTES + (_STORED_BYTES if situation.has_cancelled_pull else 0)
 
 
 @dataclass(frozen=True)
@@ -153,8 +163,12 @@ class Machines:
         first = sites[0].versions[0].manifest
         reference = {"tag": "app:v1", "digest": f"app@{first}", "wrong size": "wrong:v1"}[step.what]
         login = (USER, PASSWORDS[step.password]) if step.password else ()
+        containerd, image = self.containerds[step.machine], f"{name}/team/{reference}"
         try:
-            config = pull_image(self.containerds[step.machine].socket, f"{name}/team/{reference}", *login)
+            if step.is_cancelled:
+                _cancel_pull(containerd, sites[0], image, login)
+                return None, "cancelled"
+            config = pull_image(containerd.socket, image, *login)
         except grpc.RpcError as error:
             return None, str(error.details())
         images = ((f"{site.role} {number}", one) for site in sites for number, one in enumerate(site.versions, 1))
@@ -182,6 +196,32 @@ class Machines:
             f"version {number} from {one.find(data)}" for number, one in enumerate(site.versions, 1) if data in one
         ]
         return f"{curl.stdout} {len(data)} bytes of {places}", ""
+
+
+def _cancel_pull(containerd: Containerd, site: Site, image: str, login: Sequence[str]) -> None:
+    """Begin a pull, and cancel it within its layer. Raises grpc.RpcError if it fails before."""
+    layer = str(site.versions[0].layers[0])
+
+    def stored_bytes() -> int:
+        with suppress(FileNotFoundError):
+            for ref in containerd.content_dir.glob("ingest/*/ref"):
+                with suppress(FileNotFoundError):  # Of another situation.
+                    if ref.read_text().endswith(layer):
+                        return ref.with_name("data").stat().st_size
+        return 0
+
+    site.hold = threading.Event()
+    try:
+        with pulling_image(containerd.socket, image, *login) as call:
+            wait_until(lambda: call.done() or stored_bytes() >= _STORED_BYTES, seconds=_REPORT_SECONDS_MAX * 4)
+            if call.done():
+                call.result()
+    finally:
+        site.hold.set()
+        site.hold = None
+    # containerd collects what the pull has left before a kubelet's next attempt.
+    containerd.ctr("leases", "create", "--id", site.name)
+    containerd.ctr("leases", "delete", "--sync", site.name)
 
 
 @contextmanager
@@ -212,6 +252,7 @@ def running_machines(folder: Path, situations: Sequence[Situation], peerd: Path 
             own[name] = [
                 *("--hosts-dir", str(folder / f"written-{name}")),
                 *("--containerd-socket", str(containerd.socket), "--containerd-config", str(config)),
+                *(("--containerd-content-dir", str(containerd.content_dir)) if runtime.has_files else ()),
             ]
         options = [*_OPTIONS, *(word for name in listed for word in ("--hosts", name))]
         nodes = stack.enter_context(running_hosted_nodes(folder, hosts, *options, own=own, program=peerd))
@@ -229,7 +270,7 @@ def _sites(situation: Situation, *, with_peerd: bool) -> list[Site]:
         seeds = [f"{name}-{number}" for number in (1, 2)]
         if situation.is_file:
             return [made.content(seed, CONTENT_BYTES) for seed in seeds]
-        return [build_image(seed=seed, layers=1, layer_size=CONTENT_BYTES) for seed in seeds]
+        return [build_image(seed=seed, layers=1, layer_size=content_bytes(situation)) for seed in seeds]
 
     name = _name(situation, "origin", with_peerd=with_peerd)
     origin = Site(name, "origin", situation.origin, versions(name), Traffic())

@@ -4,6 +4,7 @@ import base64
 import json
 import re
 import secrets
+import threading
 from collections import Counter
 from collections.abc import Mapping
 from dataclasses import dataclass, field
@@ -43,9 +44,12 @@ class Request:
 
 @dataclass(frozen=True)
 class Reply:
+    """With `hold`, the last byte is sent only when that is set."""
+
     status: int
     body: bytes = b""
     headers: Mapping[str, str] = field(default_factory=dict)
+    hold: threading.Event | None = None
 
 
 @dataclass
@@ -77,6 +81,7 @@ class Site:
     Attributes:
         name: its own host name, such as `with7-origin.example.test` or `without7-mirror.example.test`.
         versions: the first and the second image under its tag, or versions of its file. Empty if it has nothing.
+        hold: for responses with the last byte of a layer.
     """
 
     name: str
@@ -87,6 +92,7 @@ class Site:
     prefix: str = ""
     needs_header: bool = False
     changes: list[Change] = field(default_factory=list)
+    hold: threading.Event | None = None
     _tokens: dict[str, bool] = field(default_factory=dict)
     _links: dict[str, bytes] = field(default_factory=dict)
     _requests: Counter[str] = field(default_factory=Counter)
@@ -214,6 +220,7 @@ class Site:
         is_direct = request.headers.get("User-Agent", "").startswith("containerd/")
         layers = {layer for image in self.versions if isinstance(image, OciImage) for layer in image.layers}
         is_layer = request.method == "GET" and Digest.of(data) in layers
+        hold = self.hold if is_layer else None
         if is_layer and is_direct:
             self.traffic.direct_layers[Digest.of(data)] = len(data)
         if self.server.has_etags:
@@ -226,12 +233,13 @@ class Site:
             if start >= len(data):
                 return Reply(416, headers={"Content-Range": f"bytes */{len(data)}"})
             headers["Content-Range"] = f"bytes {start}-{stop - 1}/{len(data)}"
+            hold = hold if stop == len(data) else None
             status, data = 206, data[start:stop]
         # Without ranges, a request for one byte cannot be told from a download.
         is_probe = request.headers.get("Range") == "bytes=0-0"
         self.traffic.cost.sent_bytes += len(data) if request.method == "GET" and not is_probe else 0
         self.traffic.layer_bytes_to_nodes += len(data) if is_layer and not (is_direct or is_probe) else 0
-        return Reply(status, data, headers)
+        return Reply(status, data, headers, hold)
 
 
 def etag_of(data: bytes) -> str:

@@ -10,13 +10,20 @@ class Runtime:
     """The containerd of a machine. Those that discard layers also have passwords in `registry.configs`.
 
     containerd 2 then pulls by itself. Otherwise it uses its transfer service, and fetches layers in parts.
+    `has_files`: whether the node can read its content folder.
     """
 
     release: int
     discards: bool
+    has_files: bool = True
 
 
-MACHINES = {"a": Runtime(1, False), "b": Runtime(1, True), "c": Runtime(2, False), "d": Runtime(2, True)}
+MACHINES = {
+    "a": Runtime(1, False, has_files=False),
+    "b": Runtime(1, True),
+    "c": Runtime(2, False),
+    "d": Runtime(2, True),
+}
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -72,12 +79,14 @@ class Pull:
     Attributes:
         peerd: on the side with peerd, whether it is there for this pull.
         what: `wrong size` is the tag of another repository, whose manifest has a wrong size for the same layer.
+        is_cancelled: whether the kubelet gives up when containerd has stored most of the layer.
     """
 
     machine: str
     password: Literal["right", "wrong"] | None
     what: Literal["tag", "digest", "wrong size", "file", "range", "suffix", "head", "unless unchanged"]
     peerd: Literal["runs", "not installed", "restarts"] = "runs"
+    is_cancelled: bool = False
 
 
 @dataclass(frozen=True)
@@ -119,6 +128,10 @@ class Situation:
     def servers(self) -> list[Server]:
         return [*([self.mirror.server] if self.mirror else []), self.origin]
 
+    @property
+    def has_cancelled_pull(self) -> bool:
+        return any(isinstance(step, Pull) and step.is_cancelled for step in self.history)
+
     def changes_before(self, number: int) -> list[Change]:
         return [step for step in self.history[:number] if isinstance(step, Change)]
 
@@ -130,7 +143,19 @@ class Situation:
 def situation(seed: int) -> Situation:
     """The same seed always gives the same situation."""
     rng = random.Random(seed)
-    return _download(seed, rng) if rng.random() < 0.2 else _with_more_hosts(_pull(seed, rng), rng)
+    if rng.random() < 0.2:
+        return _download(seed, rng)
+    return _with_cancelled_pull(_with_more_hosts(_pull(seed, rng), rng), rng)
+
+
+def _with_cancelled_pull(one: Situation, rng: random.Random) -> Situation:
+    """Only where the first pull gets its layer from the registry, through the node."""
+    first = one.history[0]
+    is_plain = one.mirror is None and not (one.broken_mirrors or one.has_configured_password) and one.origin.has_ranges
+    is_through_node = isinstance(first, Pull) and first.peerd == "runs" and first.what != "wrong size"
+    if is_plain and is_through_node and rng.random() < 0.4:
+        return replace(one, history=(replace(first, is_cancelled=True), *one.history))
+    return one
 
 
 def _with_more_hosts(one: Situation, rng: random.Random) -> Situation:

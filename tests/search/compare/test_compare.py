@@ -21,6 +21,7 @@ from tests.search.compare.situations import Situation, situation
 EXAMPLES = {
     "signed file in an outage": 1,
     "broken mirrors before a good one": 4,
+    "cancelled pull with parallel ranges": 81,
     "revoked login for a cached image": 26,
     "wrong password without DNS": 29,
     "wrong password after the right one": 41,

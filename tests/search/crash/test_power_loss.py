@@ -19,8 +19,10 @@ from app.cache.chunk_cache import ChunkCache
 from app.cache.entry import Entry
 from app.cache.hashing import checksum_of
 from app.cache.layout import Meta
+from app.cache.open_file import OpenFile
 from app.cache.small import store
 from app.cache.table import NameTable
+from app.cache.transit import layers
 from app.concurrency.threads import Threads
 from app.content.digest import Digest
 from app.content.key import ContentKey
@@ -29,6 +31,7 @@ from tests.content.core import pattern
 from tests.search.crash.disk import SECTOR_BYTES, Disk
 from tests.support.clock import Clock
 from tests.support.seeds import sized
+from tests.support.waiting import until
 
 EXAMPLES = sized(8, soak=600)
 OUTCOMES = 5
@@ -44,6 +47,12 @@ TEXTS = st.sampled_from(sorted(DATA))
 INDEXES = st.integers(0, 20)
 SEEDS = st.integers(0, 1 << 30)
 TAG = Name.of_tag("registry.test", "app", "1")
+
+
+@pytest.fixture(autouse=True)
+def quick_polls(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(layers, "BUSY_POLL_SECONDS", 0.002)
+    monkeypatch.setattr(layers, "IDLE_POLL_SECONDS", 0.002)
 
 
 def piece(text: str, index: int) -> bytes:
@@ -122,12 +131,38 @@ class PowerLoss(RuleBasedStateMachine):
     async def _write(self, entry: Entry, index: int, data: bytes) -> None:
         checksum = checksum_of(data)
         self.claimed[entry.meta.source].add((index, checksum))
-        file = entry.file()
+        file = entry.file_of(range(index, index + 1))
         with entry.pinned(index, index + 1):
             self.cache.reserve(len(data))
             os.pwrite(file.fileno(), data, entry.span(index).start)
             self.cache.commit(entry, index, checksum)
             self.cache.release(len(data))
+
+    @rule(text=TEXTS, stored=INDEXES, is_discarded=st.booleans())
+    def pull(self, text: str, stored: int, is_discarded: bool) -> None:
+        """All chunks arrive, and containerd stores the first ones. If it deletes its file, the cache copies them."""
+        self.create(text, digest=True)
+        for entry in filter(self.cache.transit.is_useful, self._entries(text)):
+            self.run(self._pull(entry, stored, is_discarded))
+        self._forget_evicted()
+
+    async def _pull(self, entry: Entry, stored: int, is_discarded: bool) -> None:
+        text, transit = entry.meta.source, self.cache.transit
+        (ingest := self.folder / f"ingest of {text}").unlink(missing_ok=True)
+        ingest.touch()
+        transit.begin(entry, OpenFile(os.open(ingest, os.O_RDONLY)))
+        for index in filter(entry.is_writable, range(entry.meta.chunks)):
+            transit.place(entry, index)
+            await self._write(entry, index, piece(text, index))
+        ingest.write_bytes(DATA[text][: stored * CHUNK])
+        await until(
+            lambda: (layer := transit._layers.get(entry)) is None or layer.examined >= min(stored, entry.meta.chunks)
+        )
+        if is_discarded:
+            ingest.unlink()
+            await until(lambda: (layer := transit._layers.get(entry)) is None or layer.file is None)
+            self.clock.now += layers.CALM_SECONDS  # The copying goes on during the next steps.
+            await asyncio.sleep(2 * layers.IDLE_POLL_SECONDS)
 
     @rule(chunks=st.integers(1, 24))
     def evict(self, chunks: int) -> None:
@@ -207,14 +242,20 @@ class PowerLoss(RuleBasedStateMachine):
     def sync(self) -> None:
         self.disk.sync()
         self.safe = {
-            (entry, index): entry.meta for entry in self.cache for index in range(entry.meta.chunks) if entry.has(index)
+            (entry, index): entry.meta
+            for entry in self.cache
+            for index in range(entry.meta.chunks)
+            if entry.has(index) and index not in entry.elsewhere
         }
 
     def _forget_evicted(self) -> None:
         self.safe = {
             (entry, index): meta
             for (entry, index), meta in self.safe.items()
-            if entry.has(index) and entry.meta is meta and self.cache.get(meta.key) is entry
+            if entry.has(index)
+            and index not in entry.elsewhere
+            and entry.meta is meta
+            and self.cache.get(meta.key) is entry
         }
 
     @rule(seed=SEEDS)

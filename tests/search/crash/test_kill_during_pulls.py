@@ -1,0 +1,55 @@
+"""`kill -9` while a layer is in memory and in containerd's file: the next pull gets the right bytes, and resumes."""
+
+import random
+import signal
+from pathlib import Path
+
+import pytest
+
+from app.cache.layout import ABSENT, Layout, read_records
+from tests.support.made import content, digest_of
+from tests.support.nodes import running_alone
+from tests.support.origin import Origin
+from tests.support.seeds import SEED, sized
+from tests.support.waiting import wait_until
+
+pytestmark = pytest.mark.search
+
+KILLS = sized(1, soak=60)
+CHUNKS, CHUNK_BYTES = 24, 64 << 10
+CONTAINERD = {"User-Agent": "containerd/2.1.0"}
+
+
+def known_chunks(cache: Path) -> int:
+    """How many checksums the cache has on disk."""
+    states = (read_records(folder / "chunks", CHUNKS)[0] for folder in Layout(cache).contents())
+    return sum(CHUNKS - one.count(ABSENT) for one in states)
+
+
+@pytest.mark.timeout(2400)
+def test_pull_after_a_kill(tmp_path: Path) -> None:
+    rng = random.Random(SEED)
+    (ingest := tmp_path / "content/ingest/any").mkdir(parents=True)
+    options = ("--chunk-size", str(CHUNK_BYTES), "--containerd-content-dir", str(tmp_path / "content"))
+    with Origin.running() as origin, running_alone(tmp_path, *options, "--registry", f"r.test={origin.url}") as node:
+        cache = node.program.log.parent / node.name
+        for kill in range(KILLS):
+            data = content(f"layer {kill}", CHUNKS * CHUNK_BYTES)
+            target = f"{origin.blob(data)}?ns=r.test"
+            (ingest / "ref").write_text(f"k8s.io/1/layer-{digest_of(data)}")
+            (ingest / "data").touch()
+            stored = rng.randrange(CHUNK_BYTES, len(data))
+            with node.connect() as wire:
+                assert wire.begin(target, headers=CONTAINERD).status == 200
+                (ingest / "data").write_bytes(wire.read(stored)[0])
+                wait_until(lambda kill=kill: known_chunks(cache) == (kill + 1) * CHUNKS)
+                node.program.end(signal.SIGKILL)
+            if kill % 2:  # containerd has given up, and so lost its bytes too.
+                (ingest / "data").write_bytes(b"")
+                stored = 0
+            node.program.start_again()
+            rest = node.ask(target, headers={**CONTAINERD, "Range": f"bytes={stored}-"})
+            assert (ingest / "data").read_bytes() + rest.body == data
+            assert node.ask(target).body == data
+            assert node.metric("peerd_corrupt_chunks_total", source="cache") == 0
+            (ingest / "data").unlink()
