@@ -1,6 +1,6 @@
 """Runs benchmarks, and replaces their tables in docs/benchmarks.md.
 
-    python -m bench                 run all, in about 80 minutes
+    python -m bench                 run all, in about 100 minutes
     python -m bench memory gossip   run these
     python -m bench --list
 
@@ -36,7 +36,7 @@ BENCHMARKS = {
     "models": "eight nodes that load a model at the same time",
     "topspeed": "one cold node that reads a large blob from a peer and from upstream",
     "serial_work": "the work of a node that only one core can do at a time",
-    "slow_disk": "a large image and a model, with the chart's memory limit and a slow disk",
+    "slow_disk": "large images and a model, with the chart's memory limit and a slow disk",
     "dataplane": "reads from the cache, compared with nginx and Go's net/http",
     "consent": "the cost of checking who may read a private blob",
     "memory": "peak memory of a node while it serves a large file",
@@ -54,10 +54,10 @@ OPTIONS = {
 }
 """The part of the longest benchmarks that the page shows."""
 
-COMPARING = ("flashcrowd", "crowds", "cloud", "pull_cpu", "overlaybd", "topspeed", "dataplane")
+COMPARING = ("flashcrowd", "crowds", "cloud", "pull_cpu", "overlaybd", "topspeed", "slow_disk", "dataplane")
 """The benchmarks that take `--against`."""
 
-SECONDS_MAX = 3600
+SECONDS_MAX = 5400
 
 _ESCAPES = re.compile(r"\x1b\[[0-9;]*m")
 

@@ -1,7 +1,7 @@
 """A cgroup that limits the memory of a program, page cache included, as the kubelet does for a container."""
 
-import os
 import shlex
+import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
@@ -54,9 +54,8 @@ class MemoryGroup:
 def memory_group() -> Iterator[MemoryGroup]:
     """Create a cgroup for this block, in which its programs must end. Raises Missing if this machine cannot."""
     parent, version = _parent()
-    folder = parent / f"peerd-bench-{os.getpid()}"
     try:
-        folder.mkdir()
+        folder = Path(tempfile.mkdtemp(prefix="peerd-bench-", dir=parent))
     except OSError as error:
         raise Missing(f"a memory limit needs root and writable cgroups: {error}") from error
     try:

@@ -1,233 +1,274 @@
-"""Measures a large image and a model on a node with the chart's memory limit and a slow disk, and without peerd.
+"""Measures large images and a model on nodes with the chart's memory limit and a slow disk, and without peerd.
 
-    python -m bench.slow_disk [image model] [--size 2048] [--limit 1024] [--speed 125]
+    python -m bench.slow_disk [CASE ...] [--rounds 3] [--against OTHER] [--size 2048] [--limit 1024] [--speed 125]
 
-image   real containerd pulls and unpacks four layers from a docker-registry
-model   curl saves one file from the tests' hub, as a pod does; then a second pod does the same
+gzip        a peer has an image of three quarters of the size, which unpacks to more than twice that
+weights     a peer has an image that does not compress
+first       the same from the registry
+three       the same on three nodes at once
+discarded   the same from a peer, and containerd discards the layers
+model       curl saves one file from the tests' hub, as a pod does; then a second pod does the same
 
-containerd, the pods and the node's cache share the disk. Only the node has a memory limit: first `--limit`, then that
-plus the content's size. Links have no limit. Exits with 1 if peerd adds more than one copy to what is written, or if
-this machine cannot create the disk or the cgroup.
+containerd 2 pulls and unpacks four layers, as for a kubelet. It shares the disk with the pods and the node's cache.
+Only the node has a memory limit: `--limit`, and for the model also that plus its size. Links have no limit. Images are
+pulled in turn without peerd, with it, and with the version of `--against`; the table has the medians. Rows with a `*`
+were disturbed (`slow_machines`).
 
-Some machines free page cache although no memory is short. Rows in which that happened have a `*`: their content was
-written earlier, and read more often, than the limit explains.
+Exits with 1 if a goal is missed, or if this machine cannot create the disk or the cgroup.
 """
 
 import argparse
+import gzip
+import math
+import shutil
 import signal
+import statistics
 import subprocess
 import sys
-import tempfile
-import time
-from collections.abc import Callable, Iterator
-from concurrent.futures import ThreadPoolExecutor, wait
-from contextlib import ExitStack, contextmanager
+import tarfile
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
-from bench.memory_limit import MemoryGroup, memory_group, proactively_reclaimed_pages
 from bench.report import check, print_table
 from bench.servers import Missing
-from bench.throttled_disk import Disk, throttled_disk
-from tests.containerd.daemon import Containerd
-from tests.containerd.fleet import Fleet, Machine, running_fleet
+from bench.slow_machines import HUB_PORT, HUB_URL, MIB, Hardware, Result, World, new_world
+from tests.containerd.fleet import REGISTRY_NAME, Machine
+from tests.containerd.kubelet import pulling_image
 from tests.support import made
 from tests.support.forked import EXECUTABLE
 from tests.support.hub import Hub
-from tests.support.nodes import Node
-from tests.support.oci import image_of, random_layer
+from tests.support.oci import OciImage, image_of, random_layer
+from tests.support.releases import program_of
+from tests.support.waiting import wait_until
 
-MIB = 1 << 20
 LAYERS = 4
 CHART_LIMIT_MIB = 1024
-HUB_PORT = 8080
-HUB_URL = f"http://198.18.0.100:{HUB_PORT}"
-"""The hub runs on the registry's host."""
-
 MODEL = "org/model/resolve/main/model.safetensors"
-SAMPLE_SECONDS = 0.1
+UNMIRRORED_NAME = "unmirrored.test"
+"""Another name of the registry, for which containerd has no mirror."""
+
+PULL_SECONDS_MAX = 900.0
 ADDED_COPIES_MAX = 1.05
+"""For the model."""
 
-COLUMNS = ("time", "written by then", "written in all", "read", "node's working set")
+WRITTEN_MAX, COPIES_MAX, LOSS_MAX = 1.1, 1.05, 0.5
+"""Goals: bytes on disk relative to no mirror, copies from the registry, and lost time relative to `--against`."""
 
-
-class Result(NamedTuple):
-    """One download. `limit` is None without peerd. All sizes are in bytes, and `working_set` is the peak."""
-
-    title: str
-    limit: int | None
-    seconds: float
-    written_by_then: int
-    written: int
-    read: int
-    working_set: int
-    was_disturbed: bool
+COLUMNS = ("time", "written by then", "written in all", "read", "node's working set", "copies")
 
 
 @dataclass(frozen=True)
-class World:
-    """One machine with its disk and its node's cgroup, and the registry."""
+class Case:
+    """A pull. `multiple_max` is the goal for its time relative to no mirror; without one, that is `LOSS_MAX`."""
 
-    fleet: Fleet
-    disk: Disk
-    memory: MemoryGroup
+    title: str
+    is_compressed: bool = False
+    has_peer: bool = False
+    nodes: int = 1
+    discards: bool = False
+    multiple_max: float | None = None
 
-    @property
-    def machine(self) -> Machine:
-        """The only machine."""
-        return self.fleet.machines[0]
 
-    def start_over(self, limit: int | None) -> None:
-        """Remove all content, and set the node's memory limit."""
-        self.fleet.forget()
-        self.disk.flush()
-        if limit is not None:
-            self.memory.limit(limit)
+PULLS = {
+    "gzip": Case("gzip from a peer", is_compressed=True, has_peer=True, multiple_max=1.1),
+    "weights": Case("weights from a peer", has_peer=True, multiple_max=1.25),
+    "first": Case("weights on the first node"),
+    "three": Case("weights on three nodes at once", nodes=3),
+    "discarded": Case("weights from a peer, discarded", has_peer=True, discards=True),
+}
+CASES = (*PULLS, "model")
 
-    def measure(
-        self, title: str, limit: int | None, download: Callable[[], object], settle: Callable[[], object] = lambda: None
-    ) -> Result:
-        """Run `download` and `settle`, and then wait until the disk has all that they left."""
-        reclaimed = proactively_reclaimed_pages()
-        before = self.disk.traffic()
-        began = time.monotonic()
-        working_set = 0
-        with ThreadPoolExecutor(1) as thread:
-            running = thread.submit(download)
-            while not running.done():
-                wait([running], SAMPLE_SECONDS)
-                working_set = max(working_set, self.memory.working_set())
-            running.result()
-        seconds = time.monotonic() - began
-        by_then = self.disk.traffic()
-        was_disturbed = proactively_reclaimed_pages() > reclaimed
-        settle()
-        self.disk.flush()
-        result = Result(
-            title,
-            limit,
-            seconds,
-            written_by_then=by_then.written - before.written,
-            written=self.disk.traffic().written - before.written,
-            read=by_then.read - before.read,
-            working_set=working_set,
-            was_disturbed=was_disturbed,
-        )
-        print(*row(result), sep="  ", flush=True)
-        return result
+
+class Row(NamedTuple):
+    """A result, and how many copies upstream has sent for it; None if they were not counted."""
+
+    title: str
+    result: Result
+    copies: float | None = None
+
+    def cells(self) -> tuple[str, ...]:
+        """Return the row of the table."""
+        seconds, *sizes, was_disturbed = self.result
+        in_mib = (f"{count / MIB:,.0f} MiB" for count in sizes)
+        copies = "" if self.copies is None else f"{self.copies:.2f}"
+        return self.title + (" *" if was_disturbed else ""), f"{seconds:.1f} s", *in_mib, copies
 
 
 def main() -> int:
-    """Measure and print the table; returns 1 if the goal is missed."""
+    """Measure and print the table; returns 1 if a goal is missed."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("cases", nargs="*", choices=[*CASES, []], help="cases to run (default: all)")
-    parser.add_argument("--size", type=int, default=2048, help="size of the image and of the model in MiB")
+    parser.add_argument("--rounds", type=int, default=3, help="pulls of each kind")
+    parser.add_argument("--against", type=program_of, help="a release, or the program of another version")
+    parser.add_argument("--size", type=int, default=2048, help="size of the weights and of the model in MiB")
     parser.add_argument("--limit", type=int, default=CHART_LIMIT_MIB, help="memory limit of the node in MiB")
     parser.add_argument("--speed", type=int, default=125, help="MiB/s of the disk, for reads and writes together")
     arguments = parser.parse_args()
-    signal.signal(signal.SIGTERM, signal.default_int_handler)  # So that the disk and the cgroup are removed.
+    signal.signal(signal.SIGTERM, signal.default_int_handler)  # So that the disks and the cgroups are removed.
     size = arguments.size * MIB
-    limit = arguments.limit * MIB
-    results: list[Result] = []
+    hardware = Hardware(5 * size + 1024 * MIB, arguments.speed * MIB, arguments.limit * MIB)
+    programs = [Path(EXECUTABLE), *filter(None, [arguments.against])]
+    rows: list[Row] = []
+    goals: list[bool] = []
     try:
-        with new_world(size, arguments.speed * MIB) as world:
-            for case in arguments.cases or CASES:
-                results += CASES[case](world, size, (None, limit, limit + size))
+        for name in arguments.cases or CASES:
+            if (case := PULLS.get(name)) is None:
+                direct, *through = map(shown, load_model(hardware, size))
+                added = (max(row.result.written for row in through) - direct.result.written) / size
+                goals.append(check("copies that peerd adds to a model's writes", added, at_most=ADDED_COPIES_MAX))
+                rows += [direct, *through]
+            else:
+                image = compressed_image(size * 3 // 4) if case.is_compressed else weights(size)
+                direct, ours, *others = compare(case, image, hardware, programs, arguments.rounds)
+                goals += checks(case, direct, ours, others)
+                rows += [direct, ours]
     except Missing as error:
         raise SystemExit(f"cannot measure on this machine: {error}") from error
-    print_table((f"content, memory limit ({world.memory.version.name})", *COLUMNS), map(row, results))
-    direct = {one.title: one.written for one in results if one.limit is None}
-    added = max(one.written - direct[one.title] for one in results if one.title in direct)
-    return 0 if check("copies that peerd adds to the disk's writes", added / size, at_most=ADDED_COPIES_MAX) else 1
+    print_table(("content", *COLUMNS), [row.cells() for row in rows])
+    return 0 if all(goals) else 1
 
 
-@contextmanager
-def new_world(size: int, bytes_per_second: int) -> Iterator[World]:
-    """Create a machine whose disk has room for content of this size: cached, downloaded and unpacked."""
+def shown(row: Row) -> Row:
+    """Print a row, and return it."""
+    print(*row.cells(), sep="  ", flush=True)
+    return row
+
+
+def checks(case: Case, direct: Row, ours: Row, others: Sequence[Row]) -> Iterator[bool]:
+    """Print and yield whether each goal of a case is met."""
+    without = direct.result
+    if case.multiple_max is not None:
+        multiple = ours.result.seconds / without.seconds
+        yield check(f"{case.title}: time relative to no mirror", multiple, at_most=case.multiple_max)
+        written = ours.result.written / without.written
+        yield check(f"{case.title}: bytes written relative to no mirror", written, at_most=WRITTEN_MAX)
+    yield check(f"{case.title}: copies", ours.copies or 0.0, at_most=COPIES_MAX)
+    for other in map(shown, others):
+        if case.multiple_max is None:
+            allowed = LOSS_MAX * max(0.0, other.result.seconds - without.seconds)
+            yield check(f"{case.title}: lost seconds", ours.result.seconds - without.seconds, at_most=allowed)
+
+
+def weights(size: int) -> OciImage:
+    """Return an image that does not compress."""
+    return image_of([random_layer(f"bench/{number}", size // LAYERS) for number in range(LAYERS)], label="bench")
+
+
+def compressed_image(size: int) -> OciImage:
+    """Return an image of about this compressed size. A layer repeats one gzip member, which saves minutes."""
+    block = made.content("bench", MIB).translate(bytes(b"etaoinsh"[value % 8] for value in range(256)))
+    member = gzip.compress(block, mtime=0)
+    count = math.ceil(size / LAYERS / len(member))
+    end = bytes(2 * tarfile.BLOCKSIZE)
+    archives, packed = [], []
+    for number in range(LAYERS):
+        file = tarfile.TarInfo(f"file-{number}")
+        file.size = count * len(block)
+        archives.append(b"".join([file.tobuf(), *[block] * count, end]))
+        packed.append(b"".join([gzip.compress(file.tobuf(), mtime=0), *[member] * count, gzip.compress(end, mtime=0)]))
+    return image_of(archives, label="bench", compressed=packed)
+
+
+def compare(case: Case, image: OciImage, hardware: Hardware, programs: Sequence[Path], rounds: int) -> list[Row]:
+    """Return the medians without peerd, and with each program."""
     with ExitStack() as stack:
-        folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="peerd-bench-")))
-        memory = stack.enter_context(memory_group())
-        disk = stack.enter_context(throttled_disk(folder, 4 * size + 1024 * MIB, bytes_per_second))
-        options = ["--cache-dir", str(disk.root / "cache"), "--cache-size", f"{2 * size // MIB + 1024}MiB"]
-        options += ["--hub", f"hf={HUB_URL}"]
-        containerd = partial(Containerd, parent=disk.root)
-        peerd = memory.launcher(folder / "peerd", EXECUTABLE)
-        fleet = stack.enter_context(running_fleet(folder, 1, *options, containerd=containerd, peerd=peerd))
-        yield World(fleet, disk, memory)
+        new = partial(new_world, hardware=hardware, count=case.nodes, has_peer=case.has_peer, discards=case.discards)
+        worlds = [stack.enter_context(new(program)) for program in programs]
+        name, *_ = [publish(world, image) for world in worlds]
+        sides = [
+            (f"{case.title}, without peerd", worlds[0], name.replace(REGISTRY_NAME, UNMIRRORED_NAME)),
+            (case.title, worlds[0], name),
+            *((f"{case.title}, other version", world, name) for world in worlds[1:]),
+        ]
+        results = [[shown(pull(case, image, *side)) for side in sides] for _ in range(rounds)]
+    return [median(rows) for rows in zip(*results, strict=True)]
 
 
-def pull_image(world: World, size: int, limits: tuple[int | None, ...]) -> Iterator[Result]:
-    """Pull an image under each limit."""
-    layers = [random_layer(f"bench/{number}", size // LAYERS) for number in range(LAYERS)]
-    name = world.fleet.registry.publish(image_of(layers, label="bench"), "bench/app")
-    machine = world.machine
-    for limit in limits:
-        world.start_over(limit)
-        before = sum(machine.served().values())
-        download = partial(pull, machine.containerd, name, machine.plain if limit is None else machine.mirrors)
-        yield world.measure("image", limit, download, settle=partial(wait_until_dropped, machine.node))
-        if limit is not None and sum(machine.served().values()) - before < size:
+def median(rows: Sequence[Row]) -> Row:
+    """Return the median of each figure."""
+    *figures, disturbed = zip(*(row.result for row in rows), strict=True)
+    result = Result._make([*map(statistics.median, figures), any(disturbed)])
+    return Row(rows[0].title, result, statistics.median(row.copies or 0.0 for row in rows))
+
+
+def publish(world: World, image: OciImage) -> str:
+    """Put an image into the registry, and onto the peer if there is one. Returns its name."""
+    name = world.fleet.registry.publish(image, "bench/app")
+    for machine in world.machines:
+        shutil.copytree(machine.plain / REGISTRY_NAME, machine.mirrors / UNMIRRORED_NAME)
+    for peer in world.fleet.machines[len(world.machines) :]:
+        peer.fetch(name)
+        wait_until_dropped(peer)
+    return name
+
+
+def pull(case: Case, image: OciImage, title: str, world: World, name: str) -> Row:
+    """Pull an image on all machines at once."""
+    size = sum(len(image.blobs[layer]) for layer in image.layers)
+    is_mirrored = name.startswith(REGISTRY_NAME)
+    world.start_over()
+    sent = world.fleet.registry.sent(image)
+    served = [sum(machine.served().values()) for machine in world.machines]
+
+    def download(machine: Machine) -> None:
+        with pulling_image(machine.containerd.socket, name, seconds_max=PULL_SECONDS_MAX) as call:
+            call.result()
+
+    settle = partial(wait_until_copied, size=size) if is_mirrored and case.discards else wait_until_dropped
+    result = world.measure(download, settle)
+    for machine, before in zip(world.machines, served, strict=True):
+        if is_mirrored and sum(machine.served().values()) - before < size:
             raise SystemExit("some of the image did not come through the node")
+    return Row(title, result, (world.fleet.registry.sent(image) - sent) / size)
 
 
-def pull(containerd: Containerd, name: str, hosts_dir: Path) -> None:
-    """Pull and unpack an image. Unlike in tests, that may take minutes."""
-    process = containerd.begin("images", "pull", *containerd.programs.one_platform, "--hosts-dir", hosts_dir, name)
-    output, _ = process.communicate()
-    if process.returncode != 0:
-        raise SystemExit(f"the pull failed: {output[-2000:]}")
-
-
-def wait_until_dropped(node: Node) -> None:
+def wait_until_dropped(machine: Machine) -> None:
     """Wait until the node has deleted its copy of the layers that containerd has now."""
-    node.program.wait_until(lambda: node.metric("peerd_cache_bytes") < MIB, "without layers")
+    machine.node.program.wait_until(lambda: machine.node.metric("peerd_cache_bytes") < MIB, "without layers")
 
 
-def load_model(world: World, size: int, limits: tuple[int | None, ...]) -> Iterator[Result]:
-    """Load a model under each limit; through the node, twice."""
-    upstream = world.fleet.registry.host
-    hub = upstream.inside(partial(Hub, upstream.address, HUB_PORT))
-    try:
-        hub.repository("org/model").push({"model.safetensors": made.content("bench", size)})
-        for limit in limits:
-            world.start_over(limit)
-            if limit is None:
-                yield load_in_pod(world, "model", limit, HUB_URL)
-            else:
-                endpoint = f"http://{world.machine.node.netloc}/hf"
-                yield load_in_pod(world, "model", limit, endpoint)
-                yield load_in_pod(world, "model in a second pod", limit, endpoint)
-    finally:
-        hub.stop()
+def wait_until_copied(machine: Machine, size: int) -> None:
+    """Wait until the cache's own files have the layers that containerd has discarded."""
+    cache = machine.containerd.folder.parent / "cache"
+
+    def copied() -> int:
+        return sum(file.stat().st_blocks * 512 for file in cache.glob("v2/contents/*/*/data"))
+
+    wait_until(lambda: copied() >= size, "a copy of the layers", seconds=PULL_SECONDS_MAX, pause=0.5)
 
 
-def load_in_pod(world: World, title: str, limit: int | None, endpoint: str) -> Result:
+def load_model(hardware: Hardware, size: int) -> Iterator[Row]:
+    """Load a model without peerd, and then twice through the node under each of two limits."""
+    with new_world(EXECUTABLE, hardware) as world:
+        upstream = world.fleet.registry.host
+        hub = upstream.inside(partial(Hub, upstream.address, HUB_PORT))
+        try:
+            hub.repository("org/model").push({"model.safetensors": made.content("bench", size)})
+            world.start_over()
+            yield Row("model, without peerd", load_in_pod(world, HUB_URL))
+            for limit in (hardware.memory_limit, hardware.memory_limit + size):
+                world.start_over()
+                world.groups[0].limit(limit)
+                for title in ("model", "model in a second pod"):
+                    result = load_in_pod(world, f"http://{world.machines[0].node.netloc}/hf")
+                    yield Row(f"{title}, limit of {limit / MIB:,.0f} MiB", result)
+        finally:
+            hub.stop()
+
+
+def load_in_pod(world: World, endpoint: str) -> Result:
     """Save the model on the disk without waiting for write-back, like `huggingface_hub`. Then delete it."""
-    file = world.disk.root / "model.safetensors"
-    curl = ("curl", "--fail", "--silent", "--show-error", "--location", "--noproxy", "*")
-    command = world.machine.host.command(*curl, "--output", file, f"{endpoint}/{MODEL}")
-    result = world.measure(title, limit, partial(subprocess.run, command, check=True))
+    file = world.disks[0].root / "model.safetensors"
+    curl = ("curl", "--fail", "--silent", "--show-error", "--location", "--noproxy", "*", "--output", file)
+    url = f"{endpoint}/{MODEL}"
+    result = world.measure(lambda machine: subprocess.run(machine.host.command(*curl, url), check=True))
     file.unlink()
     return result
 
-
-def row(result: Result) -> tuple[str, ...]:
-    """Return the row of a download in the table."""
-    limit = "without peerd" if result.limit is None else in_mib(result.limit)
-    mark = " *" if result.was_disturbed else ""
-    traffic = map(in_mib, (result.written_by_then, result.written, result.read))
-    working_set = "" if result.limit is None else in_mib(result.working_set)
-    return f"{result.title}, {limit}{mark}", f"{result.seconds:.1f} s", *traffic, working_set
-
-
-def in_mib(count: int) -> str:
-    """Format a number of bytes."""
-    return f"{count / MIB:,.0f} MiB"
-
-
-CASES = {"image": pull_image, "model": load_model}
 
 if __name__ == "__main__":
     sys.exit(main())

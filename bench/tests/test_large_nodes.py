@@ -10,9 +10,10 @@ import pytest
 
 from bench.memory_limit import memory_group
 from bench.servers import Missing
-from bench.slow_disk import CHART_LIMIT_MIB, MIB
+from bench.slow_disk import CHART_LIMIT_MIB
+from bench.slow_machines import MIB
 from bench.throttled_disk import throttled_disk
-from tests.containerd.releases import containerd_1
+from tests.containerd.releases import containerd_2
 from tests.helm.chart import VALUES
 from tests.support.commands import completed
 from tests.support.needs import installed, need_root
@@ -41,16 +42,16 @@ def test_limit_is_that_of_the_chart() -> None:
 @pytest.mark.system
 def test_slow_disk_counts_each_copy() -> None:
     need_root()
-    containerd_1()
+    containerd_2()
     installed("curl", "curl")
-    rows = table_of("bench.slow_disk", "--size", "8", "--limit", "500")
+    rows = table_of("bench.slow_disk", "first", "model", "--size", "8", "--limit", "500", "--rounds", "1")
     copies = {name: number(cells[2]) // 8 for name, cells in rows.items()}
-    assert len(copies) == 8
-    assert copies["image, without peerd"] >= 2, "the layers and their files"
+    assert len(copies) == 7
+    assert copies["weights on the first node, without peerd"] >= 2, "the layers and their files"
     assert copies["model, without peerd"] == 1
-    assert copies["model, 500 MiB"] == 2, "the cache and the pod"
-    assert copies["model in a second pod, 508 MiB"] == 1
-    assert number(rows["model, 500 MiB"][4]) > 20, "the node runs in the cgroup"
+    assert copies["model, limit of 500 MiB"] == 2, "the cache and the pod"
+    assert copies["model in a second pod, limit of 508 MiB"] == 1
+    assert number(rows["model, limit of 500 MiB"][4]) > 20, "the node runs in the cgroup"
 
 
 @pytest.mark.system

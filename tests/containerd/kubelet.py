@@ -24,7 +24,9 @@ def pull_image(socket: Path, name: str, user: str | None = None, password: str =
 
 
 @contextmanager
-def pulling_image(socket: Path, name: str, user: str | None = None, password: str = "") -> Iterator[Any]:
+def pulling_image(
+    socket: Path, name: str, user: str | None = None, password: str = "", *, seconds_max: float = _PULL_SECONDS_MAX
+) -> Iterator[Any]:
     """Start the same pull, and yield its `grpc.Future`. The end of this block cancels it."""
     pool = _message_pool()
     request = message_factory.GetMessageClass(pool.FindMessageTypeByName("runtime.v1.PullImageRequest"))()
@@ -40,7 +42,7 @@ def pulling_image(socket: Path, name: str, user: str | None = None, password: st
             request_serializer=lambda message: message.SerializeToString(),
             response_deserializer=response.FromString,
         )
-        future = call.future(request, timeout=_PULL_SECONDS_MAX, wait_for_ready=True)
+        future = call.future(request, timeout=seconds_max, wait_for_ready=True)
         try:
             yield future
         finally:
