@@ -102,6 +102,7 @@ def test_other_paths() -> None:
         "readers": "cache/readers",
         "records": "cache/v2/consent",
         "refusals": "cache/v2/refused",
+        "access_lists": "cache/v2/access",
         "labels": "cache/v2/labels.json",
         "kept": "cache/v2/kept.json",
         "trash": "cache/v2/trash",
