@@ -51,7 +51,9 @@ class NewMachine:
         self._first_pull_at = min(self._first_pull_at, pull.began_at)
         hosts = self._settings.hosts
         is_mirrored = bool(hosts) and is_host(pull.registry) and causes.of_name(pull.registry, hosts) is None
-        if is_mirrored and _last_component(pull.image) != self._own and self._settings.startup_taint is None:
+        name = _last_component(pull.image)
+        is_for_own_pod = name == self._own or name.endswith("pause")  # The sandbox image; k3s has `mirrored-pause`.
+        if is_mirrored and not is_for_own_pod and self._settings.startup_taint is None:
             self._size_bytes += pull.bytes.bypassed
 
     def findings(self) -> list[Finding]:

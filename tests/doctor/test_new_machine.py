@@ -30,6 +30,7 @@ class Others:
     [
         pytest.param([OWN, "r.test/app:1", "r.test/db:1"], 3600, None, 200, id="a machine joins"),
         pytest.param([OWN, "r.test/app:1"], 55, None, 0, id="a first install, where another node was quicker"),
+        pytest.param(["r.test/pause:3.10", OWN], 3600, None, 0, id="only what peerd's pod needs"),
         pytest.param([OWN, "other.test/app:1"], 3600, None, 0, id="a registry that is not mirrored"),
         pytest.param([OWN, "r.test/kube-proxy:1"], 3600, "example.com/peerd", 0, id="a pod that tolerates the taint"),
     ],
