@@ -2738,7 +2738,9 @@ components:
           oneOf: [{ $ref: "#/components/schemas/PullWait" }, { type: "null" }]
     PullBytes:
       type: object
-      description: The compressed layers of a pull, each byte once. For a complete pull, their sum is the size of the image's layers.
+      description: >-
+        The compressed layers of a pull, each byte once. For a complete pull, their sum is the size of the image's layers. For any other, it is
+        what the node has sent, including the image's configuration.
       required: [present, prepared, cache, peer, upstream, bypassed, lazy]
       properties:
         present: { type: integer, minimum: 0, description: containerd had them already. }

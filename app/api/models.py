@@ -283,7 +283,7 @@ class MissingNodes(BaseModel):
 
 
 class PullBytes(BaseModel):
-    """The compressed layers of a pull, each byte once. For a complete pull, their sum is the size of the image's layers."""
+    """The compressed layers of a pull, each byte once. For a complete pull, their sum is the size of the image's layers. For any other, it is what the node has sent, including the image's configuration."""
 
     model_config = ConfigDict(frozen=True)
     present: Annotated[int, Field(description="containerd had them already.", ge=0)]
