@@ -115,7 +115,7 @@ class Answers:
         return isinstance(self.memory.get(subject, ANONYMOUS), PeerdError)
 
     def reopen(self, subject: Subject[Any]) -> None:
-        """Upstream itself has accepted an anonymous request, which ends the closing of its scope."""
+        """Upstream itself has accepted an anonymous request, which ends its refusal in the scope."""
         self.ledger.record_public(subject.scope, age_seconds=self.memory.age_seconds(subject, ANONYMOUS))
 
     async def accept_again(
