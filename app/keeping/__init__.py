@@ -18,8 +18,9 @@ and four rules:
 
 1. There is no leader. Each node computes its own goals from its list and the others' facts, every second.
 2. A version is given up only when the next one is complete. The exception is lack of room: see below.
-3. The last copy of listed content is never given up, unless upstream has just shown that it has all of it. Gossip may
-   be outdated, so a holder first asks another one whether it has the same version and platform, and will stay.
+3. The last copy of listed content is never given up, unless upstream has just *shown* all of it: asked past all caches,
+   it has the current version and each of its parts. Gossip may be outdated, so a holder that relies on another one
+   first asks whether that has the same version and platform, and will stay.
 4. A goal is *ready* if a pull would work without upstream: the copy is whole, this process has hashed it, it is
    unpacked if the entry says so, and some client may read it. `app.consent` says which clients: see below.
 
@@ -49,8 +50,9 @@ A failed one is repeated after 2 s, and then less and less often. First it asks 
     Deleted       404 for an image or one of its parts. As Unreachable, but asked only at every fifth interval.
     Refused       401 or 403; 404 for a model or a file, or for a private image on a node without a credential.
 
-If no node holds an image yet, the version to keep without upstream is the last one that any node has seen. For a file
-in an outage, `app.consent` names the kept version, so that counts as Named.
+The *newest* version is the one that upstream named last. If no node holds an image yet, the version to keep without
+upstream is the last one that any node has seen. For a file in an outage, `app.consent` names the kept version, so that
+counts as Named.
 
 Then it looks at its copy of that version (`rules.Copy`), and takes the `rules.next_step`:
 
@@ -63,8 +65,10 @@ Then it looks at its copy of that version (`rules.Copy`), and takes the `rules.n
     SOUND       NOTHING    NOTHING           NOTHING           NOTHING
 
 A copy is UNCHECKED after a start, and DOUBTFUL after a failure, an outage or a refusal. A DOWNLOAD uses peers too, but
-needs upstream's consent. The goal is then *ready* by rule 4, or else *failed*; after Refused it is always failed. No
-failure ends a holding. Kept content may take three quarters of the cache, and a goal that does not fit is failed.
+needs consent. After Refused it fails, except for an image that was public, which is still served by its digest.
+
+The goal is then *ready* by rule 4, or else *failed*; after Refused it is always failed. No failure ends a holding. So
+if an outage interrupts the download of a moved tag, the goal fails once, and is then ready with the old version.
 
 Unless Refused, the node then *secures* its copy: `app.consent` gives it the access list of the other holders,
 and says for whom the copy is ready. That is all clients, or those of nodes with the holder's credential, or else
@@ -83,12 +87,16 @@ Its bytes then become ordinary cached content, which may be evicted.
                                  version returns, unless some of it was evicted.
     its entry has left the list  When its replacement has a holder, so a typo loses nothing. That is the entry of its
                                  repository which the same edit added; in doubt, and after a restart, all entries of its
-                                 repository. At once if there is none. It also makes room as above, for any new version
-                                 of its repository; a deleted one only for its replacement.
-                                 Never while the list is unreadable or has an invalid entry.
+                                 repository. At once if there is none. Never while the list is unreadable or has an
+                                 invalid entry. Before that, it makes room as above for any new version of its
+                                 repository; but if upstream has deleted it, only for its sole replacement.
     it is spare                  When another holder has confirmed its copy.
-    the disk is short            At once if upstream has all of it. In an outage, only if another holder confirms its
-                                 copy. Never if upstream has deleted it or refuses this node.
+    the disk is short            At once if upstream has shown all of it. In an outage, only if another holder confirms
+                                 its copy. Never if upstream has deleted it or refuses this node.
+
+The *room* of the cache is `--cache-size`, or less if the disk has less above `--cache-min-free`. The disk is *short*
+when kept content exceeds all of that room. A download begins only if kept content stays within three quarters of it. So
+a goal that has given way is failed, "no room", and is not fetched again until there is clearly more.
 
 The modules
 -----------
