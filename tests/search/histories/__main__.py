@@ -11,11 +11,13 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections import Counter
-from collections.abc import Iterator
+from collections import Counter, deque
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, nullcontext
 from functools import partial
+from multiprocessing.pool import AsyncResult, Pool
 from pathlib import Path
+from typing import Any
 
 from tests.search.histories.copies import waiting_for_copies
 from tests.search.histories.faults import FAULTS, put_back
@@ -94,6 +96,16 @@ def are_all_faults_found() -> bool:
     return bool(examples) and subprocess.run([*command, *examples], check=False).returncode == 0 and not missed
 
 
+def in_order(pool: Pool, play: Callable[[Any], Any], seeds: Iterable[int | str], *, ahead: int) -> Iterator[Any]:
+    """As `pool.imap`, which would generate the histories of all seeds, although a run may end after a few."""
+    begun: deque[AsyncResult[Any]] = deque()
+    for seed in seeds:
+        begun.append(pool.apply_async(play, (seed,)))
+        if len(begun) > ahead:
+            yield begun.popleft().get()
+    yield from (one.get() for one in begun)
+
+
 def print_counts(histories: Counter[str | Limit], times: Counter[str | Limit]) -> None:
     print(f"  {'times':>6} {'histories':>9}  ready content was tried without upstream:")
     for kind in sorted(one for one in times if isinstance(one, str)):
@@ -130,7 +142,7 @@ def main() -> int:
         needs = FAULTS[arguments.fault].needs if arguments.fault else set()
         seeds = arguments.example or seeds_with(needs, range(arguments.seed, arguments.seed + arguments.count))
         play = partial(outcome, Path(folder), shrinks=not arguments.no_shrinking, logs=arguments.log)
-        for report, counts in pool.imap(play, seeds):
+        for report, counts in in_order(pool, play, seeds, ahead=8 * arguments.jobs):
             count += 1
             histories.update(counts.keys())
             times.update(counts)

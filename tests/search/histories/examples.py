@@ -1,8 +1,8 @@
 """Histories that once broke a rule. They are written out, because the history of a seed changes with the generator."""
 
 from tests.search.histories.machine import EACH_POOL
-from tests.search.histories.steps import ALL, HOLDER, History, Step
-from tests.search.histories.upstream import LOGINS_FAIL
+from tests.search.histories.steps import ALL, HOLDER, WORKERS, History, Step
+from tests.search.histories.upstream import LOGINS_FAIL, PAGE
 from tests.search.histories.versions import FILE, IMAGES, INDEXES, MODEL, repository_of
 
 OPEN, CLOSED, OTHER = IMAGES
@@ -33,7 +33,40 @@ def _moves_and_fails(tag: str) -> History:
     return _history(_listed(tag), _step("push_and_fail", tag), TRY)
 
 
+def _ordinary(*steps: Step, **more: bool) -> History:
+    """The node a is the holder."""
+    return _history(*steps, pools="xyyy", with_credential="abcd", asks_few=True, **more)
+
+
+GATE = _step("make_private", repository_of(MODEL))
+
 EXAMPLES = {
+    "workers-know-only-the-old-password": _ordinary(
+        _step("pull", WORKERS, "alice", CLOSED, then=2), _listed(CLOSED, "x"), RENEW, _step("replace", "d", then=6)
+    ),
+    "only-a-token-has-opened-it": _history(
+        _step("pull", "c", "alice", CLOSED, then=2),
+        _step("delete", CLOSED, then=2),
+        _listed(CLOSED),
+        with_credential="ab",
+        has_tokens=True,
+    ),
+    "node-of-a-token-is-replaced": _ordinary(
+        GATE, _listed(MODEL, "x"), _step("pull", "b", "alice", MODEL, then=6), _step("replace", "b", then=6)
+    ),
+    "gated-model-gets-a-new-commit": _history(
+        GATE, _listed(MODEL, "x"), _step("pull", "a", "alice", MODEL, then=6), _step("edit_config", then=6), pools="xy"
+    ),
+    "node-of-a-refusal-is-replaced": _ordinary(
+        GATE,
+        _listed(MODEL, "x"),
+        _step("pull", "a", "alice", MODEL, then=2),
+        _step("revoke", "alice", then=2),
+        _step("pull", "b", "alice", MODEL, then=6),
+        _step("replace", "b", then=6),
+    ),
+    "registry-sends-a-page": _history(_listed(CLOSED, "x"), _step("outage", PAGE, then=8), pools="xy", has_pages=True),
+    "hub-sends-a-page": _history(_listed(MODEL, "x"), pools="xy", has_pages=True),
     "edit-beside-an-empty-pool": _history(
         _listed(CLOSED, None, None), _listed(CLOSED_INDEX, "z", None), _step("edit", CLOSED, OTHER, then=6), pools="xy"
     ),

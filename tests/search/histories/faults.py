@@ -97,7 +97,7 @@ FAULTS = {
     ),
     "kept-names-are-trimmed": _fault(
         4,
-        {"list", "small tables", "read_others", "outage"},
+        {"small tables", "list before outage", "outage before read_others"},
         ("keeping/build.py", "holdings.follow_names(core.resolver.set_kept)", "pass"),
     ),
     "edit-is-a-removal": _fault(
@@ -113,7 +113,9 @@ FAULTS = {
         2, {"files/data", "full", "kill"}, ("consent/records.py", "closed_mark(scope) in self.refusals", "False")
     ),
     "manifest-needs-the-disk": _fault(
-        4, {"list", "full", "open/app:all"}, ("reading/documents.py", "return self.cache.scratch(meta)", "raise")
+        4,
+        {"fill c", "full", "list open/app:all", "list 1"},
+        ("reading/documents.py", "return self.cache.scratch(meta)", "raise"),
     ),
     "closed-model-is-ready": _fault(
         4,
@@ -121,7 +123,35 @@ FAULTS = {
         ("keeping/kinds/model.py", "if held.is_private or hub", "if True or hub"),
     ),
     "only-holders-name-a-tag": _fault(
-        5, {"list", "delete", "pull", "open/app:1"}, ("keeping/rules.py", "default=seen", "default=None")
+        5,
+        {"pull before delete", "delete before list", "pull open/app:1", "list open/app:1"},
+        ("keeping/rules.py", "default=seen", "default=None"),
+    ),
+    "nobody-asks-the-holders": _fault(
+        4,
+        {"workers", "renew_password", "team/app:1"},
+        ("calls/witnesses.py", "[:KEEPING_ASKED_MAX]", "[:0]"),
+        (
+            "consent/holders.py",
+            "if scope not in self._kept.scopes():\n            return self",
+            "if not self.is_holder(scope):\n            return self",
+        ),
+    ),
+    "token-of-one-pull-is-a-reader": _fault(
+        4,
+        {"tokens", "pull before delete", "delete before list", "list team/app:2"},
+        ("consent/copies.py", "one.scope.wants_password and ", ""),
+    ),
+    "grant-stays-where-the-pod-ran": _fault(
+        7,
+        {"workers", "pull before replace", "make_private org/model"},
+        ("consent/holders.py", "theirs if as_holder else ", ""),
+    ),
+    "grant-covers-one-commit": _fault(
+        7, {"workers", "edit_config", "org/model"}, ("consent/rule.py", " or report.is_in_kept_scope", "")
+    ),
+    "refusal-stays-where-the-pod-ran": _fault(
+        7, {"workers", "revoke", "org/model"}, ("consent/holders.py", "if one in marks)", "if False)")
     ),
 }
 

@@ -289,10 +289,11 @@ class Machine:
         """Of its own goals, as it sends them to other nodes."""
         return self.process.node.goals.own().goals if self.process and self.process.node else []
 
-    def ready(self) -> list[Version]:
-        if not (ready := {report.version for report in self.reports() if report.state == "ready"}):
-            return []
-        return [one for some in self.world.upstream.pushed.values() for one in some if one.id in ready]
+    def ready(self) -> dict[Version, str | None]:
+        """The versions that it calls ready, and for whom."""
+        ready = {report.version: report.ready_for for report in self.reports() if report.state == "ready"}
+        versions = (one for some in self.world.upstream.pushed.values() for one in some)
+        return {one: ready[one.id] for one in versions if one.id in ready}
 
     # What is on the disk
 

@@ -3,15 +3,16 @@
 import random
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, replace
-from itertools import accumulate
+from itertools import accumulate, combinations
 
 from tests.search.histories.machine import CACHE_KIB, EACH_POOL
-from tests.search.histories.upstream import LOGINS_FAIL, ROBOT, TOKEN
+from tests.search.histories.upstream import LOGINS_FAIL, PAGE, ROBOT, TOKEN
 from tests.search.histories.versions import FILE, IMAGES, INDEXES, MODEL, PRIVATE, PUBLIC, TAGS, repository_of
 
-ALL, HOLDER = "all", "holder"
-"""In place of a node: the step is taken at all nodes, or at the first one that keeps something then."""
+ALL, HOLDER, WORKERS = "all", "holder", "workers"
+"""In place of a node: the step is taken at all nodes, at the first one that keeps something then, or in the pool y."""
 
+OUTAGES = ("refuses connections", "drops packets", "502", "429", PAGE)
 PRIVATE_TAGS = tuple(tag for tag in TAGS if repository_of(tag) == PRIVATE)
 
 FORMER = "former "
@@ -35,7 +36,8 @@ class History:
     """`pools` has the label of each node, and `with_credential` the nodes that have one.
 
     With two platforms, the pool y has arm64. Small caches, with which nodes first start, can keep one version.
-    Without `tries_each_step`, ready content is tried only after the last step, and in the end.
+    With `asks_few`, a node asks only one node where it would ask a few. With `has_pages`, ready content is tried while
+    upstream sends a page. Without `tries_each_step`, it is tried only after the last step, and in the end.
     """
 
     seed: int
@@ -47,6 +49,8 @@ class History:
     has_small_tables: bool = False
     has_tokens: bool = False
     has_small_caches: bool = False
+    asks_few: bool = False
+    has_pages: bool = False
     tries_each_step: bool = True
 
     def architecture(self, node: str) -> str:
@@ -54,8 +58,11 @@ class History:
 
     @property
     def words(self) -> set[object]:
-        """The kinds and arguments of its steps, and its `variations`."""
-        return {word for step in self.steps for word in (step.kind, *step.arguments)}.union(self.variations)
+        """Its `variations`, the kinds and arguments of its steps, and such as "fill c" and "pull before delete"."""
+        single = {word for step in self.steps for word in (step.kind, *step.arguments)}
+        pairs = {f"{step.kind} {one}" for step in self.steps for one in step.arguments}
+        first_uses = combinations(dict.fromkeys(step.kind for step in self.steps), 2)
+        return single.union(pairs, map(" before ".join, first_uses), self.variations)
 
     @property
     def variations(self) -> list[str]:
@@ -64,6 +71,8 @@ class History:
             "small tables": self.has_small_tables,
             "tokens": self.has_tokens,
             "small caches": self.has_small_caches,
+            "few asked": self.asks_few,
+            "pages": self.has_pages,
         }
         return [name for name in has if has[name]]
 
@@ -110,7 +119,7 @@ class _Choices:
         """A step, or a few that are not far apart, with their weights in histories about consent and about keeping."""
         one, node, tag, user = self.rng.choice, self.node(), self.tag(), self.user()
         away, back = Step(one(("stop", "kill")), (node,)), Step("start", (ALL, one((CACHE_KIB,) * 5 + (4, 20))))
-        outage = Step("outage", (one(("refuses connections", "drops packets", "502", "429")),), 2)
+        outage = Step("outage", (one(OUTAGES),), 2)
         fill = Step("fill", (self.some(), one(("below the reserve", "full"))), 3)
         wait = Step("wait", (one(self.nodes), tag))
         public = PUBLIC if repository_of(tag) == PRIVATE else repository_of(tag)
@@ -227,6 +236,56 @@ class _Choices:
 def generated(seed: int) -> History:
     """The history of a seed."""
     rng = random.Random(seed)
+    return _ordinary(seed, rng) if rng.random() < 0.25 else _eventful(seed, rng)
+
+
+def _ordinary(seed: int, rng: random.Random) -> History:
+    """Holders stay in the pool x. Pods run in the pool y, whose nodes are replaced again and again."""
+    one = rng.choice
+    holders, workers = one((("a", "bcd"), ("a", "bcd"), ("ab", "cde")))
+    tag, user = one((*TAGS, *PRIVATE_TAGS[:2], MODEL, MODEL, MODEL)), one(("alice", "bob"))
+
+    def pull(where: str) -> Step:
+        return Step("pull", (where, user if rng.random() < 0.85 else one((None, "alice", "bob", "eve")), tag), 6)
+
+    def kinds(worker: str) -> list[tuple[int, list[Step]]]:
+        replaced = Step("replace", (one((worker, worker, WORKERS)),), one((1, 6, 6)))
+        return [
+            (4, [replaced]),
+            (2, [pull(worker), replaced]),
+            (1, [pull(WORKERS)]),
+            (3, [Step("renew_password", (), 5), Step("replace", (worker,), 6)]),
+            (2, [Step("edit_config", (), 6) if tag == MODEL and rng.random() < 0.5 else Step("push", (tag,), 6)]),
+            (2, [Step("revoke", (user,), 2), pull(worker), replaced]),
+            (1, [Step("grant", (user,)), pull(worker)]),
+            (1, [Step("outage", (one(OUTAGES),), 2), replaced, pull(worker), Step("outage", (None,), 5)]),
+            (1, [Step("delete", (tag,), 5)]),
+            (1, [Step("kill", (one(holders),), one((0, 2))), Step("start", (ALL,), 6)]),
+            (1, [Step("relabel", (worker, "x"), 9), Step("relabel", ("a", "y"), 9), Step("replace", ("a",), 6)]),
+        ]
+
+    steps = [Step("list", (ALL, tag, "x", one((None, None, 1))), 6), pull(one((WORKERS, WORKERS, workers[0])))]
+    if rng.random() < 0.4:
+        steps.reverse()
+    if tag == MODEL and rng.random() < 0.9:
+        steps.insert(0, Step("make_private", (repository_of(tag),)))
+    for _ in range(rng.randint(2, 4)):
+        weights, some = zip(*kinds(one(workers)), strict=True)
+        steps += rng.choices(some, weights)[0]
+    return History(
+        seed,
+        one((401, 401, 404)),
+        dict.fromkeys(holders, "x") | dict.fromkeys(workers, "y"),
+        one((holders + workers, holders)),
+        tuple(steps),
+        has_tokens=rng.random() < 0.3,
+        asks_few=True,
+        has_pages=rng.random() < 0.15,
+    )
+
+
+def _eventful(seed: int, rng: random.Random) -> History:
+    """Anything can happen to any node."""
     nodes, is_about_keeping = "abcd"[: rng.choice((3, 3, 4))], rng.random() < 0.6
     choices = _Choices(rng, nodes, is_about_keeping=is_about_keeping)
     chances = [
@@ -265,6 +324,8 @@ def generated(seed: int) -> History:
         has_small_tables=has_small_tables,
         has_tokens=has_tokens,
         has_small_caches=has_small_caches,
+        asks_few=rng.random() < 0.3,
+        has_pages=rng.random() < 0.1,
     )
 
 

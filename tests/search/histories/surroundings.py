@@ -11,7 +11,7 @@ import sys
 import time
 from collections import Counter
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping
-from contextlib import ExitStack, asynccontextmanager, contextmanager, nullcontext
+from contextlib import AbstractContextManager, ExitStack, asynccontextmanager, contextmanager, nullcontext
 from functools import cache, lru_cache, partial
 from pathlib import Path
 from types import ModuleType, SimpleNamespace
@@ -33,13 +33,14 @@ from app.upstream.transport.async_client import ControlClient, StreamedAnswer
 from peerd_gossip import Member, MemberState
 from tests.search.histories.loop import PROCESS, blocking
 from tests.search.histories.machine import Machine, Process
-from tests.search.histories.upstream import Reply
+from tests.search.histories.upstream import PAGE_BYTES, Reply
 
 PEER_SECONDS, REGISTRY_SECONDS = 0.002, 0.03
 GOSSIP_SECONDS, DETECTION_SECONDS = 0.7, 4.0
 
 SMALL_GRANTS_MAX = 8
 SMALL_REFUSALS_MAX = 16
+SMALL_ASKED_MAX = 1
 
 
 async def serve(
@@ -219,7 +220,7 @@ class _RegistryClient(ControlClient):
             on_connected()
         is_download = method == "GET" and headers.get("Range") != "bytes=0-0"
         reply = upstream.answer(str(hop.url), hop.authorization, process.machine.name, is_download=is_download)
-        if reply.status == 200 and "Range" in headers:
+        if reply.status == 200 and "Range" in headers and reply.body != PAGE_BYTES:
             first, last = map(int, headers["Range"].removeprefix("bytes=").split("-"))
             last = min(last, len(reply.body) - 1)
             reply.headers["Content-Range"] = f"bytes {first}-{last}/{len(reply.body)}"
@@ -276,8 +277,15 @@ def small_tables() -> Iterator[None]:
         patch.dict(Records.__init__.__kwdefaults__, limit=3),
         patch.object(Refusals.__init__, "__defaults__", (SMALL_REFUSALS_MAX,)),
         _constants_set("GRANTS_MAX", SMALL_GRANTS_MAX),
+        _constants_set("LIST_MAX", SMALL_GRANTS_MAX),
+        _constants_set("MINOR_MAX", SMALL_GRANTS_MAX // 2),
     ):
         yield
+
+
+def few_asked() -> AbstractContextManager[None]:
+    """Let a few nodes be too many to ask them all, as in a real cluster."""
+    return _constants_set("ASKED_MAX", SMALL_ASKED_MAX)
 
 
 @contextmanager

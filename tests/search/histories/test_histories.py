@@ -14,7 +14,7 @@ from tests.search.histories.steps import generated, shrunk
 from tests.support.seeds import SEED, sized
 
 ROOT = Path(__file__).parents[3]
-SEEDS = range(SEED, SEED + sized(2, soak=100))
+SEEDS = range(SEED, SEED + sized(1, soak=100))
 
 FOUND_BY = {
     "access-belongs-to-a-password": "password-is-renewed",
@@ -31,6 +31,11 @@ FOUND_BY = {
     "manifest-needs-the-disk": "pod-starts-on-a-full-disk",
     "closed-model-is-ready": "model-is-closed-before-an-outage",
     "only-holders-name-a-tag": "image-is-listed-after-its-deletion",
+    "nobody-asks-the-holders": "workers-know-only-the-old-password",
+    "token-of-one-pull-is-a-reader": "only-a-token-has-opened-it",
+    "grant-stays-where-the-pod-ran": "node-of-a-token-is-replaced",
+    "grant-covers-one-commit": "gated-model-gets-a-new-commit",
+    "refusal-stays-where-the-pod-ran": "node-of-a-refusal-is-replaced",
 }
 """For some faults, the example that shows them."""
 

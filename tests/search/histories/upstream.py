@@ -21,6 +21,7 @@ from tests.search.histories.versions import (
     etag_of,
     repository_of,
     version_of,
+    with_weights_of,
 )
 
 ROBOT = "robot"
@@ -28,6 +29,9 @@ ROBOT = "robot"
 
 LOGINS_FAIL = "401"
 """In place of an outage: every credential gets this status, as while a directory of users restarts."""
+
+PAGE, PAGE_BYTES = "page", b"<html>Maintenance</html>"
+"""An outage in which the registry and the hub send nodes a page with status 200."""
 
 TOKEN = "token"
 
@@ -48,9 +52,9 @@ def login(user: str) -> str:
     return basic(user) if is_lasting(user) else bearer(user)
 
 
-def bearer(user: str) -> str:
+def bearer(user: str, password: int = 0) -> str:
     """A user's token for the hub and the file server. That of a node is its password."""
-    return f"Bearer {user}-0"
+    return f"Bearer {user}-{password}"
 
 
 @dataclass
@@ -80,7 +84,7 @@ class Upstream:
     """`refusal` is the registry's status for a credential without the right: 401, or 404 to hide the repository.
 
     Attributes:
-        has_tokens: whether nodes must exchange a password for a token of the registry.
+        has_tokens: whether nodes and containerd must exchange a password for a token of the registry.
         expired: the users whose password or token is no longer valid.
         closed_at: when each repository that is or was private has become so.
         outage_at: when an outage has last begun or ended.
@@ -107,6 +111,7 @@ class Upstream:
         self.fails_in_download = False
         self.answers: list[Answered] = []
         self._answers_to: dict[tuple[str | None, str], list[Answered]] = {}
+        self._tokens = 0
 
     @property
     def once_private(self) -> Collection[str]:
@@ -119,10 +124,21 @@ class Upstream:
     def answers_to(self, user: str | None, repository: str, *, since: int = 0) -> list[Answered]:
         return [one for one in self._answers_to.get((user, repository), ()) if one.number >= since]
 
-    def push(self, tag: str) -> None:
+    def token_for(self, user: str) -> str | None:
+        """The user of a token for one pull, if the login works."""
+        if self.outage is not None or user in self.expired:
+            return None
+        self._tokens += 1
+        token = f"{user}pull{self._tokens}{TOKEN}"
+        if user in self.users:
+            self.users.add(token)
+        return token
+
+    def push(self, tag: str, *, keeps_weights: bool = False) -> None:
         """A new version. The one before remains under its digest or commit."""
         versions = self.pushed.setdefault(tag, [])
-        versions.append(version_of(tag, len(versions) + 1))
+        new = version_of(tag, len(versions) + 1)
+        versions.append(with_weights_of(versions[-1], new) if keeps_weights else new)
         self.tags[tag] = versions[-1]
         self.versions.append(versions[-1])
 
@@ -147,7 +163,7 @@ class Upstream:
         if is_download and self.fails_in_download and not ("/manifests/" in path or path.startswith("/api/")):
             self.fails_in_download, self.outage = False, "502"
         if self.is_down:
-            return Reply(429 if self.outage == "429" else 502)
+            return self._failure(url, node)
         needs_token = self.has_tokens and node is not None and path.startswith("/v2/")
         challenge = {"WWW-Authenticate": f'Bearer realm="https://{HOST}/token"' if needs_token else 'Basic realm="it"'}
         user, is_logged_in = self._login(authorization)
@@ -175,6 +191,12 @@ class Upstream:
             self.answers.append(said)
             self._answers_to.setdefault((user, repository), []).append(said)
         return reply
+
+    def _failure(self, url: str, node: str | None) -> Reply:
+        """A file can be a page itself, so the file server sends none."""
+        if self.outage == PAGE and node is not None and not url.startswith(FILES_URL):
+            return Reply(200, {"Content-Type": "text/html"}, PAGE_BYTES)
+        return Reply(429 if self.outage == "429" else 502)
 
     def _login(self, authorization: str | None) -> tuple[str | None, bool]:
         """The user, and whether the login works."""

@@ -87,6 +87,12 @@ def version_of(tag: str, number: int) -> Version:
     return {"image": _image, "index": _index, "url": _file, "model": _model}[kind_of(tag)](tag, number)
 
 
+@cache
+def with_weights_of(old: Version, new: Version) -> Version:
+    """A commit of the model that changes only its small file."""
+    return _model_with(new.number, new.files | {"model.bin": old.files["model.bin"]})
+
+
 def _made(text: str, size: int) -> bytes:
     return hashlib.shake_128(text.encode()).digest(size)
 
@@ -131,8 +137,12 @@ def _file(tag: str, number: int) -> Version:
 
 def _model(tag: str, number: int) -> Version:
     files = {"model.bin": _made(f"{tag} {number}", LARGE_BYTES), "config.json": _made(f"config {number}", 300)}
+    return _model_with(number, files)
+
+
+def _model_with(number: int, files: dict[str, bytes]) -> Version:
     commit = hashlib.sha256(f"commit {number}".encode()).hexdigest()[:40]
-    return Version(tag, number, commit, dict.fromkeys(ARCHITECTURES, _by_digest(*files.values())), files=files)
+    return Version(MODEL, number, commit, dict.fromkeys(ARCHITECTURES, _by_digest(*files.values())), files=files)
 
 
 def etag_of(data: bytes) -> str:

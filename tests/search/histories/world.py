@@ -17,27 +17,30 @@ from tests.search.histories.copies import in_copy
 from tests.search.histories.loop import Loop
 from tests.search.histories.machine import CACHE_KIB, TTL_SECONDS, Machine
 from tests.search.histories.rules.downloads import Downloads
+from tests.search.histories.rules.holders import Holders
 from tests.search.histories.rules.images import Images
 from tests.search.histories.rules.kept import Kept
 from tests.search.histories.rules.limits import Limit
 from tests.search.histories.rules.progress import Progress
 from tests.search.histories.rules.ready import Promise, Ready
 from tests.search.histories.rules.violations import Violation, Visit
-from tests.search.histories.steps import ALL, FORMER, HOLDER, History, Step
+from tests.search.histories.steps import ALL, FORMER, HOLDER, WORKERS, History, Step
 from tests.search.histories.surroundings import (
     SMALL_GRANTS_MAX,
     SMALL_REFUSALS_MAX,
     Gossip,
+    few_asked,
     serve,
     small_tables,
     spread,
 )
-from tests.search.histories.upstream import ROBOT, TOKEN, Reply, Upstream, basic, bearer, login
+from tests.search.histories.upstream import PAGE, PAGE_BYTES, ROBOT, TOKEN, Reply, Upstream, basic, bearer, login
 from tests.search.histories.versions import (
     FILE,
     FILES_URL,
     HOST,
     HUB_URL,
+    MODEL,
     TAGS,
     Version,
     is_image,
@@ -84,6 +87,7 @@ class World:
         self.unsettled_at = time.monotonic()
         self.images = Images(self)
         self.downloads = Downloads(self)
+        self.holders = Holders(self)
         self.kept = Kept(self)
         self.ready = Ready(self)
         self._history = history
@@ -121,7 +125,9 @@ class World:
         take, names = getattr(self, step.kind), [*self.machines]
         if step.arguments[:1] == (HOLDER,):
             names = [max(names, key=lambda name: bool(self.machines[name].kept_versions()))]
-        if step.arguments[:1] in ((ALL,), (HOLDER,)):
+        if step.arguments[:1] == (WORKERS,):
+            names = [name for name in names if self.machines[name].pool == "y"]
+        if step.arguments[:1] in ((ALL,), (HOLDER,), (WORKERS,)):
             for name in names:
                 await take(name, *step.arguments[1:])
         else:
@@ -135,6 +141,7 @@ class World:
             raise Violation(0, f"a node has logged {self._defects[0]}")
         self.kept.check()
         self.ready.check()
+        self.holders.check()
 
     def excuse(self, violation: Violation, limit: Limit | None) -> None:
         """Raise a violation, unless the manual states a limit for it."""
@@ -183,27 +190,35 @@ class World:
         await asyncio.gather(*self._clients)
         places = await self.ready.places()
         promises = [promise for place in places for promise in self.ready.promises(*place)]
-        if not promises:
+        refused = [(machine, user, one.tag) for machine, one in places for user in self.holders.refused(machine, one)]
+        if not (promises or refused):
             return
         before = self.upstream.outage
-        await self.outage("refuses connections")
+        await self.outage(PAGE if self._history.has_pages else "refuses connections")
         await asyncio.sleep(TTL_SECONDS + 0.5)  # Until nodes have forgotten upstream's last answers.
-        await asyncio.gather(*map(self._try, promises))
+        await asyncio.gather(*map(self._try, promises), *(self._try_refused(*one) for one in refused))
         await self.outage(before)
 
     async def _try(self, promise: Promise) -> None:
         machine, tag, got = promise.machine, promise.tag, {}
-        self._counts[kind_of(tag)] += 1
+        self._counts[kind_of(tag) + (" with a secret" if promise.rule == 7 else "")] += 1
         for user in promise.users:
-            for password in range(self.upstream.password + 1 if user == ROBOT else 1):
+            for password in range(self.upstream.password if user == ROBOT else 0, -1, -1):
                 if is_image(tag):
                     got[user] = await self._pull_without_upstream(Visit(self, machine, user), tag, password)
                 else:
-                    got[user] = await self._download(machine, user, tag)
+                    got[user] = await self._download(machine, user, tag, password=password)
                 if set(got[user]) == {200}:
                     return
         message = f"{tag} is ready, but in an outage, pods at {machine.name} have got {got}"
-        self.excuse(Violation(4, message), promise.limit)
+        self.excuse(Violation(promise.rule, message), promise.limit)
+
+    async def _try_refused(self, machine: Machine, user: str, tag: str) -> None:
+        self._counts[f"{kind_of(tag)} with a refused secret"] += 1
+        if is_image(tag):
+            await self._get(Visit(self, machine, user), _path(tag), user, {"Cache-Control": "max-stale"})
+        else:
+            await self._download(machine, user, tag)
 
     async def _pull_without_upstream(self, visit: Visit, tag: str, password: int) -> Statuses:
         headers, digest = {"User-Agent": "containerd/2", "Cache-Control": "max-stale"}, visit.machine.pinned.get(tag)
@@ -215,8 +230,7 @@ class World:
             reply = await self._get(visit, path, sends, headers)
             # containerd waits for a challenge. Only other clients show a node their password for a token server.
             if visit.user and not sends and reply.status != 200 and (reply.status == 401 or self.upstream.has_tokens):
-                sends = visit.user
-                headers["Authorization"] = basic(ROBOT, password) if sends == ROBOT else login(sends)
+                headers["Authorization"] = basic(sends := visit.user, password)
                 reply = await self._get(visit, path, sends, headers)
             return reply
 
@@ -237,6 +251,9 @@ class World:
 
     async def push(self, tag: str) -> None:
         self.upstream.push(tag)
+
+    async def edit_config(self) -> None:
+        self.upstream.push(MODEL, keeps_weights=True)
 
     async def delete(self, tag: str) -> None:
         self.upstream.delete(tag)
@@ -371,6 +388,7 @@ class World:
         machine.wipe()
         self.images.forget(name)
         self.downloads.forget(name)
+        self.holders.forget(machine)
         self.ready.forget(machine)
         await self.start(name)
 
@@ -401,6 +419,7 @@ class World:
     def _lose_records(self, machine: Machine) -> None:
         machine.lose_records()
         self.images.lose_grants(machine.name)
+        self.holders.forget(machine)
 
     async def damage(self, name: str, what: str, tag: str) -> None:
         """As a power loss does. Only the bytes of content also rot while the node runs."""
@@ -502,13 +521,15 @@ class World:
 
     async def _pull(self, machine: Machine, user: str | None, tag: str) -> None:
         visit, sends = Visit(self, machine, user), None
+        needs_token = self.upstream.has_tokens and user is not None
 
         async def from_node(path: str, **headers: str) -> Reply:
             nonlocal sends
             headers["User-Agent"] = "containerd/2"
             reply = await self._get(visit, path, sends, headers)
             if reply.status == 401 and user is not None and sends is None:
-                reply = await self._get(visit, path, sends := user, headers)
+                sends = self.upstream.token_for(user) if needs_token else user
+                reply = await self._get(visit, path, sends, headers) if sends else reply
             return reply
 
         reply = await from_node(_path(tag), **{"Cache-Control": "max-stale=0"})
@@ -521,6 +542,11 @@ class World:
                     return
             if not visit.process or not visit.process.is_killed:
                 machine.containerd.store(image)
+            self._note_grant(visit, image)
+
+    def _note_grant(self, visit: Visit, image: Version) -> None:
+        if self.images.has_recorded(visit, image):
+            self.holders.note_grant(visit, image.repository)
 
     async def _read(self, machine: Machine, user: str | None, image: Version) -> None:
         visit = Visit(self, machine, user)
@@ -528,19 +554,27 @@ class World:
         limit = self.images.limit_of_debt(visit, image) if is_owed else None
         await self._get(visit, _path(image.tag), user, {})
         statuses = [(await self._get(visit, image.path(one), user, {})).status for one in machine.parts_of(image)]
-        if is_owed and visit.is_undisturbed and set(statuses) != {200}:
+        if set(statuses) == {200}:
+            self._note_grant(visit, image)
+        elif is_owed and visit.is_undisturbed:
             self.excuse(Violation(2, f"{visit} was accepted for {image}, and has got {statuses}"), limit)
 
-    async def _download(self, machine: Machine, user: str | None, tag: str, hub: str = "/hf") -> Statuses:
+    async def _download(
+        self, machine: Machine, user: str | None, tag: str, hub: str = "/hf", *, password: int = 0
+    ) -> Statuses:
         """Get the file, or all files of the model at the commit that the first response names."""
         visit, revision, statuses = Visit(self, machine, user), "main", []
         for path in self.upstream.pushed[tag][0].files:
             target = f"/blobs/{reference_of(tag)}" if tag == FILE else f"{hub}/org/model/resolve/{revision}/{path}"
             is_refused = self.downloads.is_refused(visit, tag)
-            reply = await self._ask(machine, "GET", target, {"Authorization": bearer(user)} if user else {})
+            reply = await self._ask(machine, "GET", target, {"Authorization": bearer(user, password)} if user else {})
+            if reply.body == PAGE_BYTES and (self.upstream.outage == PAGE or not visit.is_undisturbed):
+                reply = Reply(0)  # As without the node.
             self.downloads.check(visit, tag, path, reply, was_refused=is_refused)
             revision = reply.headers.get("X-Repo-Commit", revision)
             statuses.append(reply.status)
+        if (tag, hub, set(statuses)) == (MODEL, "/hf", {200}) and machine.has_recorded(visit.answers):
+            self.holders.note_grant(visit, repository_of(tag))
         return statuses
 
     async def _get(self, visit: Visit, path: str, user: str | None, headers: dict[str, str]) -> Reply:
@@ -597,6 +631,7 @@ def played(history: History, folder: Path, counts: Counts) -> Violation | None:
     try:
         with (
             small_tables() if history.has_small_tables else nullcontext(),
+            few_asked() if history.asks_few else nullcontext(),
             asyncio.Runner(loop_factory=Loop) as runner,
         ):
             runner.run(play())

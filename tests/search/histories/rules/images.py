@@ -9,7 +9,7 @@ from typing import Any
 from tests.search.histories.machine import TTL_SECONDS, Machine
 from tests.search.histories.rules.limits import Limit, first_of
 from tests.search.histories.rules.violations import Violation, Visit
-from tests.search.histories.upstream import ROBOT, Answered, Reply
+from tests.search.histories.upstream import PAGE, ROBOT, Answered, Reply
 from tests.search.histories.versions import Version
 
 Read = tuple[Machine, str | None, Version]
@@ -54,6 +54,8 @@ class Images:
         """Those of them whose records the node must still have."""
         self._served_at: dict[tuple[str, str | None, str], float] = {}
         self._visits: dict[Read, None] = {}
+        self._got_page: set[tuple[str | None, str]] = set()
+        """The users and repositories for which a page was sent in place of an image that was not kept."""
 
     # What steps take from a node
 
@@ -93,6 +95,8 @@ class Images:
         answers = [one for one in self._upstream.answers[request.answers :] if (one.node, one.user) == (node, user)]
         if repository in self._upstream.once_private:
             self._visits[machine, request.visit.user, image] = None
+        if self._upstream.outage == PAGE and not self._world.kept.holders(image):
+            self._got_page |= {(user, repository), (ROBOT, repository)}
         if reply.status == 200:
             if reply.body != image.parts[digest]:
                 raise Violation(0, f"{request.visit} has got wrong bytes for {request.reference} of {image}")
@@ -130,6 +134,8 @@ class Images:
             raise Violation(1, f"{got} without ever being accepted")
         elif all(self._is_still_refused(request, one, digest) for one in users):
             excuse(Violation(2, f"{got} after that node's refusal"), self._limit_of_refusal(request, users, digest))
+        elif all(self._world.holders.must_refuse(visit, one, image) for one in users):
+            raise Violation(7, f"{got}, although a holder must know of the refusal")
         elif is_refused_now and visit.is_undisturbed:
             excuse(Violation(2, f"{got}, which the registry refuses"), self._limit_of_revocation(request, users))
 
@@ -176,6 +182,7 @@ class Images:
         is_known = len(self._upstream.pushed[image.tag]) == 1 or request.reference == digest
         if answer.status == 401 or (request.has_holder and request.visit.is_undisturbed and is_known and was_granted):
             self._refusals[key] = _Refusal(request.answers)
+            self._world.holders.note_refusal(request.visit, answer.user, request.repository)
         elif was_granted and request.reference == digest and not self._is_refused(*key, None):
             self._refusals[key] = _Refusal(request.answers, only=digest)
 
@@ -206,23 +213,35 @@ class Images:
         names = {*image.parts, image.tag.partition(":")[2]}
         answers = upstream.answers_to(user, image.repository, since=machine.answers_before)
         was_missing = any((one.node, one.status) == (machine.name, 404) and one.reference in names for one in answers)
+        is_paged = self.got_page(user, image.repository) or (
+            upstream.outage == PAGE and not self._world.kept.holders(image)
+        )
         return first_of(
             {
                 Limit.REFUSED: self.has_failed_login(machine, user, image.repository),
-                Limit.REFUSED_PART: was_missing and upstream.is_down,
+                Limit.REFUSED_ELSEWHERE: self.is_refused_at_holders(user, image.repository),
+                Limit.REFUSED_PART: is_paged or (was_missing and upstream.is_down),
                 Limit.LOST_RECORD: not self.has_recorded(visit, image),
                 Limit.EVICTED: machine.disk != "roomy" or machine.is_cramped,
             }
         )
 
+    def got_page(self, user: str | None, repository: str) -> bool:
+        """Whether a user may have lost a part to what looked like a login page."""
+        return (user, repository) in self._got_page
+
     def has_failed_login(
-        self, machine: Machine, user: str | None, repository: str, *, until: tuple[int, ...] = (200,)
+        self, machine: Machine | None, user: str | None, repository: str, *, until: tuple[int, ...] = (200,)
     ) -> bool:
-        """Whether a node has got a 401 for a user, and none of these statuses since."""
-        own = (one for one in self._upstream.answers_to(user, repository) if one.node == machine.name)
+        """Whether a node, or any, has got a 401 for a user, and none of these statuses since."""
+        own = (one for one in self._upstream.answers_to(user, repository) if not machine or one.node == machine.name)
         # Only answers to requests for consent count, which are for a digest.
         counted = (one for one in own if one.status != 200 or (one.is_by_digest and not one.is_download))
         return [one.status for one in counted if one.status in (401, *until)][-1:] == [401]
+
+    def is_refused_at_holders(self, user: str | None, repository: str) -> bool:
+        """Whether upstream's newest answer about a kept repository was a 401, at whichever node."""
+        return self._world.kept.was_listed(repository) and self.has_failed_login(None, user, repository)
 
     def is_vouched_for(self, given: Answered) -> bool:
         """Whether the node that got an answer has not seen its user refused since. Only its own 401 ends with a 404."""

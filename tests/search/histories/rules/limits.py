@@ -25,6 +25,7 @@ class Limit(Enum):
     # An accepted client has got nothing
 
     REFUSED = SECURITY, "the node that saw this gives that credential nothing private of the repository or URL"
+    REFUSED_ELSEWHERE = SECURITY, "It gets nothing private of the repository, whatever other nodes have recorded."
     REFUSED_PART = SECURITY, "any other 404, another 4xx, or a login page | only the requested blob, file or manifest"
     LOST_RECORD = SECURITY, "What they do not know to be allowed is refused, also if a record was lost."
     EVICTED = SECURITY, "assumes that some node still has the content"

@@ -77,6 +77,7 @@ class Progress:
                 Limit.NOT_KNOWN_AS_PUBLIC if is_public else Limit.NEVER_SEEN: not self._shows_readers(given, image),
                 Limit.LOST_RECORD: not has_record,
                 Limit.OTHER_PLATFORM: len({one.architecture for one in self._machines}) > 1,
+                Limit.REFUSED_PART: self._world.images.got_page(ROBOT, image.repository),
             }
         )
 

@@ -8,14 +8,15 @@ from typing import Any
 from tests.search.histories.machine import EACH_POOL, INTERVAL_SECONDS, LIST_SECONDS, Machine
 from tests.search.histories.rules.limits import Limit, first_of
 from tests.search.histories.rules.violations import Violation, Visit
-from tests.search.histories.upstream import ROBOT
-from tests.search.histories.versions import MODEL, Version, is_image
+from tests.search.histories.upstream import ROBOT, is_lasting
+from tests.search.histories.versions import Version, is_image
 
 
 @dataclass(frozen=True)
 class Promise:
     """One of the `users` must get a tag at a node in an outage, unless there is a `limit`. None has no secret."""
 
+    rule: int
     machine: Machine
     users: tuple[str | None, ...]
     tag: str
@@ -38,7 +39,8 @@ class Ready:
 
     def check(self) -> None:
         for machine in self._machines:
-            for version in machine.ready():
+            for version, audience in machine.ready().items():
+                self._check_audience(machine, version, audience)
                 if not machine.has(version):
                     limit = first_of({Limit.DAMAGED: self._kept.has_unnoticed_rot(machine, version.tag)})
                     self._world.excuse(
@@ -48,6 +50,13 @@ class Ready:
                     self._has_nodes_grant[machine, version] = True
                 elif not self.was_ready(machine, version):
                     self._has_nodes_grant[machine, version] = self._can_inherit(machine, version)
+
+    def _check_audience(self, machine: Machine, version: Version, audience: str | None) -> None:
+        """It must not be too narrow. The `promises` show whether it is too wide."""
+        is_public = version.repository not in self._upstream.once_private
+        if audience is None or (is_public and audience != "everybody"):
+            violation = Violation(4, f"{machine.name} calls {version} ready for {audience}")
+            self._world.excuse(violation, first_of({Limit.LOST_RECORD: audience and machine.has_lost_records}))
 
     def _was_given_to_node(self, version: Version, machine: Machine) -> bool:
         answers = self._upstream.answers_to(ROBOT, version.repository, since=machine.answers_before)
@@ -91,23 +100,41 @@ class Ready:
     def promises(self, machine: Machine, version: Version) -> list[Promise]:
         tag, limit = version.tag, self._limit_of_place(machine, version)
         if version.repository not in self._upstream.once_private:
-            return [Promise(machine, (None,), tag, limit)]
-        if self._is_for_all_clients(machine, version):
-            return [Promise(machine, (None,), tag, limit or self._limit_of_node(machine, version))]
-        if is_image(tag) and version in machine.ready():
+            return [Promise(4, machine, (None,), tag, limit)]
+        if self._is_said_to_be_for_all(machine, version) or self._must_be_for_all(machine, version):
+            return [Promise(4, machine, (None,), tag, limit or self._limit_of_node(machine, version))]
+        promises = [
+            Promise(7, machine, (user,), tag, limit or self._limit_of_user(machine, user, version))
+            for user in self._world.holders.accepted(machine, version)
+            if not is_image(tag) or self._can_present(user)
+        ]
+        if not promises:
             users = self._ever_accepted(version)
-            return [Promise(machine, (None, *users), tag, limit or self._limit_of_any(users, version))]
-        return []
+            promises.append(
+                Promise(4, machine, (None, *users), tag, limit or self._limit_of_any(machine, users, version))
+            )
+        return promises
+
+    def _can_present(self, user: str) -> bool:
+        """Whether containerd would show a node the same secret in each pull."""
+        return is_lasting(user) and not self._upstream.has_tokens
 
     def _ever_accepted(self, image: Version) -> list[str]:
+        """The users of the repository, except for tokens. Those are good for one pull."""
         given = (one for one in self._upstream.answers if (one.repository, one.status) == (image.repository, 200))
-        return list(dict.fromkeys(one.user for one in given if one.user))
+        return list(dict.fromkeys(one.user for one in given if one.user and is_lasting(one.user)))
 
-    def _is_for_all_clients(self, machine: Machine, version: Version) -> bool:
-        """Whether a pod without a secret has the right to content of a repository that is or was private."""
+    def _is_said_to_be_for_all(self, machine: Machine, version: Version) -> bool:
+        """Whether the holders say that each client of a node gets a version."""
+        holders = [machine] if version in machine.ready() else self._kept.holders(version)
+        wide = {"everybody", "nodes"} if machine.has_credential else {"everybody"}
+        return {one.ready()[version] for one in holders} <= wide
+
+    def _must_be_for_all(self, machine: Machine, version: Version) -> bool:
+        """Whether a node's credential has opened a private image to its clients, whatever the holders say."""
+        if not is_image(version.tag):
+            return False
         is_holder = version in machine.ready()
-        if not is_image(version.tag):  # Without a token, a holder can only have the public copy.
-            return is_holder and not (machine.has_credential and version.tag == MODEL)
         vouching = [one for one in self._with_nodes_grant(machine, version) if version in one.ready()]
         return machine.has_had_access(version) and bool(machine in vouching if is_holder else vouching)
 
@@ -146,14 +173,28 @@ class Ready:
             {
                 Limit.REFUSED: images.has_failed_login(machine, ROBOT, repository, until=ends),
                 Limit.NEXT_CHECK: is_in_flight,
+                Limit.REFUSED_ELSEWHERE: images.is_refused_at_holders(ROBOT, repository),
+                Limit.REFUSED_PART: images.got_page(ROBOT, repository),
             }
         )
 
-    def _limit_of_any(self, users: list[str], image: Version) -> Limit | None:
-        answers = [one for user in users for one in self._upstream.answers_to(user, image.repository)]
+    def _limit_of_user(self, machine: Machine, user: str, version: Version) -> Limit | None:
+        answers = self._upstream.answers_to(user, version.repository, since=machine.answers_before)
+        own = [one for one in answers if one.node == machine.name]
+        return first_of(
+            {
+                Limit.REFUSED: own and not own[-1].is_allowed,
+                Limit.REFUSED_PART: self._world.images.got_page(user, version.repository)
+                or any(one.status == 404 for one in own),
+            }
+        )
+
+    def _limit_of_any(self, machine: Machine, users: list[str], version: Version) -> Limit | None:
+        answers = [one for user in users for one in self._upstream.answers_to(user, version.repository)]
         return first_of(
             {
                 Limit.REFUSED: any(not one.is_allowed for one in answers),
+                Limit.REFUSED_PART: any(self._limit_of_user(machine, one, version) for one in users),
             }
         )
 

@@ -7,6 +7,7 @@
 4. Ready means that a pull works without upstream.
 5. The order of listing and deletion does not matter.
 6. A version that an edit has replaced is given up when its replacement is ready.
+7. The holders of an entry hold its access too.
 
 They look at responses, at the disks, at what nodes report, and at the model of upstream. None asks the product whether
 something is right. `limits` has their exceptions.
