@@ -156,7 +156,9 @@ async def test_chunks_beyond_the_window_are_written(tmp_path: Path) -> None:
         assert await layer.read() == DATA
         await layer.core.settled()
         assert layer.written == CHUNKS - WINDOW_CHUNKS
-        await layer.after(STALL_SECONDS)
+        with layer.core.reader.reading(layer.content, layer.entry):
+            await layer.after(STALL_SECONDS)
+            assert layer.written == CHUNKS - WINDOW_CHUNKS, "containerd may be waiting for the disk"
         await layer.ended()
         assert layer.written == CHUNKS
 

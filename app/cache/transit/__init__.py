@@ -13,7 +13,7 @@ counted, advertised and evicted as any others. Only their bytes may be *elsewher
                         its fetch begins otherwise                              the data file, for good
                         containerd's file has it, and its checksum is known     containerd's file
     the window          containerd's file has it, with our checksum             containerd's file
-                        containerd has not written for 5 s                      the data file
+                        containerd has left, or has not written for 30 s        the data file
     containerd's file   the file of a repeated pull has it                      that file
                         containerd lists the image, and so shares its file      none: the entry is replaced
                         containerd has deleted the file, and the node is calm   the data file

@@ -25,8 +25,9 @@ log = logging.getLogger(__name__)
 BUSY_POLL_SECONDS, IDLE_POLL_SECONDS = 0.03, 0.5
 """How often containerd's file is looked at while it may grow, and afterwards."""
 
-STALL_SECONDS = 5.0
-"""If containerd's file has not grown for this time, its pull has ended, or is so slow that writes cost no time."""
+STALL_SECONDS, READING_STALL_SECONDS = 5.0, 30.0
+"""If containerd's file has not grown for the first time, its pull has ended. If a client still reads the layer, the
+second applies: containerd may be waiting for a busy disk, which must not get more to write."""
 
 CALM_SECONDS = 10.0
 """A deleted file is copied this long after its deletion and the node's last pull, so that the pod starts first."""
@@ -105,7 +106,7 @@ class _Layer:
     def is_pulled(self, now: float) -> bool:
         """Whether containerd is storing the layer."""
         is_unfinished = self.file is not None and self.examined < self.entry.meta.chunks
-        return is_unfinished and now - self.grew_at < STALL_SECONDS
+        return is_unfinished and now - self.grew_at < (READING_STALL_SECONDS if self.entry.readers else STALL_SECONDS)
 
     def chunks_in(self, places: Container[OpenFile]) -> list[int]:
         """The complete chunks in these files."""
