@@ -78,11 +78,11 @@ def load_http_addr(config: str | None, environ: Mapping[str, str]) -> Address:
 
 
 def load_tls_key(config: str | None, environ: Mapping[str, str]) -> bytes | None:
-    """The bytes of `--tls-key`, for commands that call a node; None if they may not read it. Raises SettingsError."""
-    given = _given({"config": config}, environ).get("tls_key")
+    """The bytes of `--tls-key`, for commands that call a node; None if they cannot read it or the options."""
     try:
+        given = _given({"config": config}, environ).get("tls_key")
         return None if given is None else Path(str(given.value)).read_bytes()
-    except OSError:
+    except (OSError, SettingsError):
         return None
 
 
