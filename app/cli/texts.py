@@ -1,5 +1,6 @@
 """Formats numbers, names and tables for the terminal."""
 
+import json
 import re
 from collections.abc import Iterator
 
@@ -11,8 +12,11 @@ from rich.text import Text
 from app.api.models import GoalStatus
 
 _HASH = re.compile(r"(?:(?<=sha256:)|(?<=sha512:)|(?<=url:)|(?<=@))([0-9a-f]{12})[0-9a-f]{28,}")
+_MAYBE_CONTROL = re.compile(r"[^\x00-\x7e]")
 
 _PIPE_WIDTH = 100_000
+
+HIDDEN_NAMES = "Private names are hidden and match no IMAGE, because this command cannot read the node's key."
 
 
 def bytes_text(count: float) -> str:
@@ -66,6 +70,12 @@ def name_text(name: str) -> Text:
     Clients choose names, so neither markup nor control characters take effect.
     """
     return Text("".join(one if one.isprintable() else "?" for one in _HASH.sub(r"\1", name)))
+
+
+def json_text(document: object) -> str:
+    """Indented JSON. Only characters that are not printable are escaped, because some control a terminal."""
+    text = json.dumps(document, indent=2, ensure_ascii=False)
+    return _MAYBE_CONTROL.sub(lambda one: one[0] if one[0].isprintable() else json.dumps(one[0])[1:-1], text)
 
 
 def names_text(names: list[str], count: int, shown_max: int = 10) -> str:

@@ -189,6 +189,14 @@ def test_purge_shows_which_nodes_had_the_content(api_node: Any, peerd: Peerd) ->
     assert "removed" in rows["node-b"]
 
 
+def test_purge_breaks_no_name_in_a_pipe(api_node: Any, peerd: Peerd, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("COLUMNS", "40")
+    name = "ip-10-0-0-7.eu-central-1.compute.internal"
+    nodes = [{"name": name, "forgotten_bytes": 17, "forgotten_contents": 1, "error": None}]
+    api_node.answers(f"DELETE /api/v1/contents/{DIGEST}?all_nodes=true", purge_response(nodes=nodes))
+    assert name in peerd("purge", "--node", api_node.url, "--all-nodes", DIGEST).stdout
+
+
 def test_purge_with_an_unreachable_node_exits_with_1(api_node: Any, peerd: Peerd) -> None:
     unreachable_node = {"name": "node-b", "forgotten_bytes": 0, "forgotten_contents": 0, "error": "did not answer"}
     api_node.answers(f"DELETE /api/v1/contents/{DIGEST}?all_nodes=true", purge_response(nodes=[unreachable_node]))
@@ -248,3 +256,37 @@ def test_ls_names_every_node_that_it_leaves_out(
     assert result.exit_code == code
     assert "restarting: node-x." in result.stderr
     assert "node-y and 2 more." in result.stderr
+
+
+def test_ls_with_a_node_needs_no_readable_options(node: Any, peerd: Peerd, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("PEERD_CONFIG", "/not/readable")
+    node.answers("GET /api/v1/items?all_nodes=false&limit=1000", json.dumps(example("/api/v1/items") | {"missing": []}))
+    result = peerd("ls", "--node", node.url)
+    assert (result.exit_code, "docker.io/library/app:v1" in result.stdout) == (0, True), result.stderr
+
+
+@pytest.mark.parametrize(("command", "rows", "field"), [("ls", "items", "name"), ("pulls", "pulls", "image")])
+def test_json_has_no_control_characters(node: Any, peerd: Peerd, command: str, rows: str, field: str) -> None:
+    name = "r.test/café\x1b[2J\x9b2J\u202e\U000e0001:1"
+    listed = example(f"/api/v1/{rows}")
+    listed = listed | {rows: [listed[rows][0] | {field: name}], "missing": []}
+    node.answers(f"GET /api/v1/{rows}?all_nodes=false&limit=5", json.dumps(listed))
+    output = peerd(command, "--node", node.url, "--limit", "5", "--json").stdout
+    assert json.loads(output)[rows][0][field] == name
+    assert output.replace("\n", "").isprintable()
+    assert "café" in output
+
+
+@pytest.mark.parametrize("has_key", [False, True])
+@pytest.mark.parametrize(("command", "rows"), [("ls", "items"), ("pulls", "pulls")])
+def test_image_without_a_match_may_be_private(
+    node: Any, peerd: Peerd, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, command: str, rows: str, *, has_key: bool
+) -> None:
+    monkeypatch.setenv("PEERD_TLS_KEY", str(tmp_path / "key"))
+    if has_key:
+        (tmp_path / "key").write_text("key")
+    listed = example(f"/api/v1/{rows}") | {rows: [], "missing": []}
+    listed |= {"holders": [], "total": 0} if command == "ls" else {"private_names": has_key}
+    node.answers(f"GET /api/v1/{rows}?all_nodes=false&limit=5&image=app", json.dumps(listed))
+    result = peerd(command, "--node", node.url, "--limit", "5", "app")
+    assert (result.exit_code, "Private names are hidden" in result.stderr) == (0, not has_key)

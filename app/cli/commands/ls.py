@@ -1,6 +1,5 @@
 """`peerd ls`: lists the images, files and models of a node or of the cluster."""
 
-import json
 from collections import Counter
 from datetime import UTC, datetime
 
@@ -11,8 +10,10 @@ from app.api.models import GoalList, Item, ItemList
 from app.cli.node_option import json_option, keyed_node_option
 from app.cli.options import ExampleCommand
 from app.cli.texts import (
+    HIDDEN_NAMES,
     audience_text,
     bytes_text,
+    json_text,
     name_text,
     names_text,
     new_console,
@@ -66,9 +67,11 @@ def command(*, node: Node, key: bytes | None, image: str | None, cluster: bool, 
     if as_json:
         more = goals.model_dump(mode="json", include={"goals"}) if goals.goals else {}
         fields = listed.model_dump(mode="json", exclude=None if image else {"holders"})
-        click.echo(json.dumps(fields | more, indent=2, ensure_ascii=False))
+        click.echo(json_text(fields | more))
     else:
         _show(listed, goals, is_cluster=cluster)
+        if image and not listed.items and key is None:
+            click.echo(HIDDEN_NAMES, err=True)
     for fault in goals.faults:
         click.echo(name_text(fault), err=True)
     if silent := goals.unanswered:

@@ -1,14 +1,21 @@
 """`peerd pulls`: lists containerd's pulls on a node or in the cluster."""
 
-import json
-
 import click
 from rich.table import Table
 
 from app.api.models import Pull, PullList
 from app.cli.node_option import json_option, keyed_node_option
 from app.cli.options import ExampleCommand
-from app.cli.texts import bytes_text, name_text, names_text, new_console, new_table, seconds_text
+from app.cli.texts import (
+    HIDDEN_NAMES,
+    bytes_text,
+    json_text,
+    name_text,
+    names_text,
+    new_console,
+    new_table,
+    seconds_text,
+)
 from app.client import api
 from app.client.node import Node, recognise
 from app.errors import Unobtainable
@@ -46,13 +53,14 @@ def command(*, node: Node, key: bytes | None, image: str | None, cluster: bool, 
     recognise(node)
     listed = api.pulls(node, all_nodes=cluster, limit=limit, image=image or None, key=key)
     if as_json:
-        click.echo(json.dumps(listed.model_dump(mode="json"), indent=2))
+        click.echo(json_text(listed.model_dump(mode="json")))
     else:
         _show(listed, is_cluster=cluster)
         if len(listed.pulls) == limit:
             click.echo(f"The newest {limit} are shown (--limit).", err=True)
-        if not listed.private_names and any(one.image is None for one in listed.pulls):
-            click.echo("Private names are hidden, because this command cannot read the node's key.", err=True)
+        may_hide = any(one.image is None for one in listed.pulls) if listed.pulls else bool(image)
+        if may_hide and not listed.private_names:
+            click.echo(HIDDEN_NAMES, err=True)
     for one in listed.missing:
         if one.reason == "no_answer":
             names = names_text(one.names, one.count)

@@ -1,13 +1,12 @@
 """`peerd purge`: removes content from the cache."""
 
 import click
-from rich.console import Console
 from rich.table import Table
 
 from app.api.models import Purge
 from app.cli.node_option import json_option, node_option
 from app.cli.options import ExampleCommand
-from app.cli.texts import bytes_text
+from app.cli.texts import bytes_text, new_console
 from app.client import api
 from app.client.node import Node, NodeRefused, recognise
 from app.content.reference import full_text
@@ -47,7 +46,7 @@ def command(*, targets: tuple[str, ...], node: Node, all_nodes: bool, as_json: b
         else:
             if len(parsed) > 1:
                 click.echo(str(target))
-            Console().print(_table(purge))
+            new_console().print(_table(purge))
         if keeping := ", ".join(one.name for one in purge.nodes if one.kept):
             click.echo(
                 f"{target} is kept, so it will return to {keeping} unless it is removed from the list.", err=True
