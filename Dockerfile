@@ -1,4 +1,5 @@
-# The image of peerd: Debian with Python and Serf, and the project in a virtual environment.
+# The image of peerd: Python, Serf and a shell from Debian, and the project in a virtual environment.
+# A new node's first pod waits until the image is unpacked, so two scripts leave out what is not needed.
 #
 # Every Python package is a wheel with its hash in requirements/*.txt. So the build needs no compiler, and builds of one commit contain the
 # same packages.
@@ -15,7 +16,7 @@ COPY requirements requirements
 RUN python3 -m venv /opt/build \
     && /opt/build/bin/pip install --require-hashes --only-binary :all: --requirement requirements/build.txt \
     && python3 -m venv --without-pip /opt/peerd \
-    && /opt/build/bin/pip --python /opt/peerd/bin/python install --require-hashes --only-binary :all: \
+    && /opt/build/bin/pip --python /opt/peerd/bin/python install --require-hashes --only-binary :all: --no-compile \
         --requirement requirements/run.txt
 COPY scripts/slim_environment.sh scripts/
 RUN sh scripts/slim_environment.sh /opt/peerd/lib/python3.*/site-packages
@@ -26,15 +27,20 @@ RUN /opt/build/bin/pip wheel --no-deps --no-build-isolation --wheel-dir dist . \
     && /opt/build/bin/pip --python /opt/peerd/bin/python install --no-deps --no-warn-script-location --prefix /opt/project dist/*.whl
 
 
-FROM ${BASE}
+FROM ${BASE} AS system
 # ca-certificates for upstreams, serf for membership. peerd starts Serf with setpriv, which is in util-linux.
 RUN apt-get update --quiet --quiet \
     && DEBIAN_FRONTEND=noninteractive apt-get install --quiet --quiet --yes --no-install-recommends \
         ca-certificates python3 serf util-linux \
-    && rm -rf /var/lib/apt/lists/* /var/cache/apt/* /var/log/apt /var/log/dpkg.log \
     && useradd --uid 65532 --user-group --no-create-home --home-dir /var/lib/peerd --shell /usr/sbin/nologin peerd \
     && install --directory --owner peerd --group peerd --mode 0750 /var/lib/peerd
-# Two layers: the packages are large and rarely change, the project is small.
+COPY scripts/slim_system.sh /
+RUN sh /slim_system.sh /image
+
+
+FROM scratch
+# Three layers: the system and the packages are large and rarely change, the project is small.
+COPY --from=system /image /
 COPY --from=build /opt/peerd /opt/peerd
 COPY --from=build /opt/project /opt/peerd
 ENV PATH=/opt/peerd/bin:/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin \

@@ -190,13 +190,12 @@ def test_contents_of_the_image(daemon: Daemon) -> None:
         return daemon.docker("run", "--rm", "--network=none", "--read-only", *command)
 
     assert run("peerd:labelled", "--version").startswith("peerd ")
-    unwanted = "cc gcc c++ g++ make pip pip3 hatchling pytest curl"
-    look = f"for program in {unwanted}; do command -v $program; done; ls -A /var/lib/apt/lists"
+    unwanted = "cc gcc c++ g++ make pip pip3 hatchling pytest curl apt-get perl"
+    look = f"for program in {unwanted}; do command -v $program; done; true"
     assert run("--entrypoint=sh", "peerd:labelled", "-c", look) == ""
-    assert run("--entrypoint=sh", "peerd:labelled", "-c", "command -v serf; command -v setpriv").split() == [
-        "/usr/bin/serf",
-        "/usr/bin/setpriv",
-    ]
+    # For a node, and for the chart's uninstallation. Each must find its libraries.
+    programs = "serf version && setpriv --version && find /var/lib/peerd && sleep 0 && bash -c true"
+    run("--entrypoint=sh", "peerd:labelled", "-c", programs)
     folders = run("--entrypoint=sh", "peerd:labelled", "-c", "ls /opt/peerd/lib/python3.13/site-packages").split()
     assert {"app", "peerd_gossip"} <= set(folders)
     assert not {"tests", "bench", "scripts", "docs", "pip"} & set(folders)
@@ -204,16 +203,27 @@ def test_contents_of_the_image(daemon: Daemon) -> None:
 
 def test_image_is_small_and_complete(daemon: Daemon) -> None:
     """The build removes parts of packages. All of peerd's modules and the clients of the chart's Jobs still load."""
-    sizes = daemon.docker("image", "inspect", "--format", "{{.Size}}", "peerd:labelled", "debian:trixie-slim").split()
-    assert int(sizes[0]) - int(sizes[1]) <= 170_000_000
+    assert int(daemon.docker("image", "inspect", "--format", "{{.Size}}", "peerd:labelled")) <= 135_000_000
     script = (
         "import app, importlib, pkgutil\n"
         "for module in pkgutil.walk_packages(app.__path__, 'app.'):\n"
         "    module.name.endswith('__main__') or importlib.import_module(module.name)\n"
         "from kubernetes import client\n"
         "client.CoreV1Api(), client.AppsV1Api()\n"
+        "import ssl\n"
+        "assert ssl.create_default_context().get_ca_certs()\n"
     )
     daemon.docker("run", "--rm", "--network=none", "--entrypoint=python3", "peerd:labelled", "-c", script)
+
+
+def test_scanners_find_the_packages_of_the_image(daemon: Daemon) -> None:
+    script = "cat /etc/os-release /var/lib/dpkg/status /opt/peerd/lib/*/site-packages/*.dist-info/METADATA"
+    lines = set(
+        daemon.docker("run", "--rm", "--network=none", "--entrypoint=sh", "peerd:labelled", "-c", script).splitlines()
+    )
+    debian = ("coreutils", "libc6", "libssl3t64", "python3.13-minimal", "serf", "util-linux", "zlib1g")
+    assert {"ID=debian", "Name: fastapi", "Name: peerd", *(f"Package: {name}" for name in debian)} <= lines
+    assert not {"Package: apt", "Name: aiohttp"} & lines
 
 
 def test_single_container_is_healthy_and_stops(daemon: Daemon) -> None:
