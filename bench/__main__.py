@@ -30,6 +30,7 @@ BENCHMARKS = {
     "crowds": "up to 40 nodes that pull the same image, and are short of CPU time",
     "cloud": "one node and a registry that limits each connection",
     "containerd": "a rolling update through peerd, compared with pulls from the registry",
+    "small_image": "the pull of a small image, on the first node and from a peer",
     "pull_cpu": "the CPU time of both nodes while containerd pulls from a peer",
     "rollout": "a rolling update in which nodes unpack the next version in advance",
     "overlaybd": "the reads of a container's start through /blobs, compared with overlaybd without a proxy",
@@ -54,7 +55,17 @@ OPTIONS = {
 }
 """The part of the longest benchmarks that the page shows."""
 
-COMPARING = ("flashcrowd", "crowds", "cloud", "pull_cpu", "overlaybd", "topspeed", "slow_disk", "dataplane")
+COMPARING = (
+    "flashcrowd",
+    "crowds",
+    "cloud",
+    "small_image",
+    "pull_cpu",
+    "overlaybd",
+    "topspeed",
+    "slow_disk",
+    "dataplane",
+)
 """The benchmarks that take `--against`."""
 
 SECONDS_MAX = 5400
