@@ -357,6 +357,8 @@ class Flights:
             until = min(until, lengths.piece_of(index, meta.size, meta.chunk_size).stop)
         elif not is_paced:
             until = min(until, index + lengths.alone(meta.size, meta.chunk_size, may_expire=content.may_expire))
+            if self._cache.transit.is_pulled(entry):
+                until = min(until, index + max(1, lengths.PULLED_RUN_BYTES_MAX // meta.chunk_size))
         until = min(until, index + 1 + self.context.limits.overdraft() // meta.chunk_size, meta.chunks)
         taken = entry.bits | self.pending(entry)
         if taken >> (index + 1):

@@ -7,6 +7,9 @@ RUNS, RUN_CHUNKS_MIN, RUN_BYTES_MAX = 16, 4, 32 << 20
 """A node that is alone with a blob fetches it in this many runs: enough for all its connections, and few enough for a
 registry that limits requests. They have a maximum size, because the client reads them in order."""
 
+PULLED_RUN_BYTES_MAX = 16 << 20
+"""While containerd stores a layer, the runs of all connections should fit into memory (`app.cache.transit`)."""
+
 SIGNED_RUNS = 8
 """A signed URL is fetched in as many runs as begin at once, because a later request may find the signature expired."""
 

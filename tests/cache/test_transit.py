@@ -22,7 +22,17 @@ from app.content.digest import Digest
 from app.content.source import Content, SourceKind
 from app.errors import DigestMismatch
 from app.reading.documents import bytes_of
-from tests.content.core import Behaviour, FakeSource, RunningCore, dies, good, no_file_left_open, pattern, running_core
+from tests.content.core import (
+    Behaviour,
+    FakeSource,
+    InRuns,
+    RunningCore,
+    dies,
+    good,
+    no_file_left_open,
+    pattern,
+    running_core,
+)
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.usefixtures("small_folios", "quick_polls")
@@ -134,6 +144,14 @@ async def test_layer_is_not_hashed_while_containerd_unpacks_it(tmp_path: Path, m
         assert not layer.entry.verified
         await layer.delete()
         await until(lambda: layer.entry.verified)
+
+
+async def test_runs_are_short_enough_for_the_window(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("app.fetching.lengths.PULLED_RUN_BYTES_MAX", 2 * CHUNK)
+    source = FakeSource(DATA)
+    async with running_core(tmp_path / "cache", [InRuns(source)], chunk_size=CHUNK) as core:
+        await Layer(core, *core.content(DATA), tmp_path / "ingest").pull()
+    assert max(len(span) for _, span in source.fetched) == 2 * CHUNK
 
 
 async def test_files_are_closed_when_the_entry_is_replaced(tmp_path: Path) -> None:

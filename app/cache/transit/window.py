@@ -8,7 +8,7 @@ from contextlib import suppress
 from pathlib import Path
 
 WINDOW_BYTES_MAX = 256 << 20
-"""Enough for eight runs of the full length, which a node usually fetches at once."""
+"""Enough for one run on each of a node's connections to a registry."""
 
 LIMIT_SHARE, MACHINE_SHARE = 0.25, 0.05
 """The window's share of the node's memory limit, and of the machine's memory. The kernel cannot reclaim it."""
