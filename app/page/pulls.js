@@ -81,8 +81,10 @@ const hasFailed = (pull) => pull.state === "failed" || pull.state === "abandoned
 function outcome(last) {
   const failed = last.filter(hasFailed).length;
   const running = last.filter((one) => one.state === "running").length;
+  const unknown = last.filter((one) => one.state === "unknown").length;
   if (failed > 0) return `${failed} failed`;
   if (running > 0) return `${running} running`;
+  if (unknown > 0) return `${unknown} with an unknown end`;
   const times = last.map((one) => one.seconds);
   const [least, most] = [Math.min(...times), Math.max(...times)].map(seconds);
   return least === most ? most : `${least} to ${most}`;

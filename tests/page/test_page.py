@@ -332,6 +332,11 @@ def test_rollout_is_drawn_to_scale(page: Browser) -> None:
     assert page.run("document.querySelectorAll('main img').length") == 0
 
 
+def test_pull_with_an_unknown_end_does_not_look_complete(page: Browser) -> None:
+    show_pulls(page, record("a", 0, 10, upstream=MIB), record("b", 2, 3, state="unknown"))
+    page.wait_for("#pulls", "1 with an unknown end")
+
+
 def test_large_rollout_shows_its_slowest_nodes(page: Browser) -> None:
     """It has more pulls than the list of recent ones, and the first is the slowest."""
     show_pulls(page, record("first", 0, 500), *(record(f"n{number}", number, 1) for number in range(1, 300)))
