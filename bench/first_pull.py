@@ -18,7 +18,6 @@ from tests.search.churn.cloud import running_cloud
 from tests.support.client import Client, in_registry
 from tests.support.forked import EXECUTABLE
 from tests.support.hosted import DOOR
-from tests.support.nodes import is_ready
 from tests.support.oci import OciImage, image_of, random_layer
 from tests.support.releases import program_of
 
@@ -55,7 +54,7 @@ def measure(image: OciImage, program: Path, refusing: int, silent: int) -> float
         known = {str(digest): data for digest, data in image.blobs.items()}
         client = Client(machine.host, DOOR, known=known)
         places = in_registry((cloud.registry.host.address, REGISTRY_PORT), REGISTRY_NAME, "bench/app")
-        machine.host.inside(lambda: machine.node.program.wait_until(lambda: is_ready(*DOOR), "ready", pause=0.005))
+        machine.wait_until_ready()
         began = time.monotonic()
         client.pull(places, "1", str(image.target), set())
         seconds = time.monotonic() - began

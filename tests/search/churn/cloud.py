@@ -8,6 +8,7 @@ import signal
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, replace
+from functools import partial
 from itertools import count
 from pathlib import Path
 
@@ -17,11 +18,15 @@ from tests.containerd.fleet import REGISTRY_NAME, HostedNode, RegistryHost, runn
 from tests.containerd.network import Host, Network, network
 from tests.support.certificates import tls_options
 from tests.support.commands import output_of
+from tests.support.hosted import DOOR
 from tests.support.needs import installed
-from tests.support.nodes import NO_CONTAINERD, NO_HUB, end_node
+from tests.support.nodes import NO_CONTAINERD, NO_HUB, end_node, is_ready
 from tests.support.oci import OciImage
 
 SERVICE = "peerd.test"
+START_SECONDS = 240.0
+"""Several nodes of another version import their modules at once, perhaps on a busy machine."""
+
 HOSTS_BYTES = 16 << 10
 
 
@@ -35,6 +40,11 @@ class Machine:
     @property
     def host(self) -> Host:
         return self.node.machine
+
+    def wait_until_ready(self) -> None:
+        """Return within milliseconds after the node has become ready."""
+        look = partial(is_ready, *DOOR)
+        self.host.inside(partial(self.node.program.wait_until, look, "ready", seconds=START_SECONDS, pause=0.01))
 
     def keeps(self, image: OciImage) -> bool:
         """Whether the node is a holder with a complete copy."""

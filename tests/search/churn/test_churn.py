@@ -111,7 +111,7 @@ class Churn:
         for host in [self._cloud.new_host() for _ in range(MACHINES)]:
             self._cloud.start(host, self._options)
         for machine in self._cloud.machines:
-            machine.node.program.wait_until_ready()
+            machine.wait_until_ready()
 
     def run(self, wave: Wave) -> None:
         """Replace some machines of a cluster that has recovered from the last wave."""
@@ -199,7 +199,7 @@ class Churn:
 
         def on_newcomer(machine: Machine) -> None:
             try:
-                machine.node.program.wait_until_ready()
+                machine.wait_until_ready()
             finally:
                 has_begun.set()
             _at_once([partial(self._pull, machine, repository) for repository in wanted.values()])
