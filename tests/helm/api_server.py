@@ -29,12 +29,21 @@ ADMINISTRATOR = ""
 _GROUPS = {
     "v1": ["Namespace", "Node", "Pod", "Secret", "ConfigMap", "Service", "ServiceAccount", "Event", "ResourceQuota"],
     "apps/v1": ["DaemonSet"],
-    "batch/v1": ["Job"],
+    "batch/v1": ["Job", "CronJob"],
+    "admissionregistration.k8s.io/v1": ["ValidatingAdmissionPolicy", "ValidatingAdmissionPolicyBinding"],
+    "monitoring.coreos.com/v1": ["PodMonitor", "PrometheusRule"],
     "rbac.authorization.k8s.io/v1": ["Role", "RoleBinding", "ClusterRole", "ClusterRoleBinding"],
 }
-_KINDS = {f"{kind.lower()}s": kind for kinds in _GROUPS.values() for kind in kinds}
+_KINDS = {re.sub(r"ys$", "ies", f"{kind.lower()}s"): kind for kinds in _GROUPS.values() for kind in kinds}
 _VERBS = {"POST": "create", "PUT": "update", "PATCH": "patch", "DELETE": "delete"}
-_CLUSTER_WIDE = {"namespaces", "nodes", "clusterroles", "clusterrolebindings"}
+_CLUSTER_WIDE = {
+    "namespaces",
+    "nodes",
+    "clusterroles",
+    "clusterrolebindings",
+    "validatingadmissionpolicies",
+    "validatingadmissionpolicybindings",
+}
 _PATH = re.compile(
     r"/(?:api/(?P<core>v1)|apis/(?P<group>[^/]+/v1))(?:/namespaces/(?P<namespace>[^/]+)(?=/))?/(?P<resource>[a-z]+)(?:/(?P<name>[^/]+))?(?:/(?P<part>log|exec|ephemeralcontainers)(?=$))?"
 )

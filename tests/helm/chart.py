@@ -26,6 +26,8 @@ Document = dict[str, Any]
 Values = Mapping[str, Any]
 SCHEMA: dict[str, Any] = json.loads((CHART / "values.schema.json").read_text())
 VALUES: dict[str, Any] = yaml_texts.parse((CHART / "values.yaml").read_text())
+PRODUCTION_FILE = CHART / "values-production.yaml"
+PRODUCTION: dict[str, Any] = yaml_texts.parse(PRODUCTION_FILE.read_text())
 
 
 def helm_program() -> Path:

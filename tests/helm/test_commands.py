@@ -5,10 +5,10 @@ Commands that are on several pages run once.
 
 import os
 import re
+import shutil
 import sys
 from collections.abc import Iterable, Iterator
 from datetime import UTC, datetime
-from itertools import filterfalse
 from pathlib import Path
 
 import pytest
@@ -18,8 +18,8 @@ from app.kubernetes.events import Event, Pod
 from app.kubernetes.lifecycle import Occurrence, Reason
 from tests.docs.consoles import lines_for
 from tests.docs.markdown import Page
-from tests.helm.chart import ROOT, helm_program, kubectl_program
-from tests.helm.cluster import Cluster, running_cluster
+from tests.helm.chart import PRODUCTION_FILE, ROOT, VALUES, helm_program, kubectl_program
+from tests.helm.cluster import Cluster, check_members, running_cluster
 from tests.support import yaml_texts
 from tests.support.needs import installed
 
@@ -27,6 +27,7 @@ pytestmark = pytest.mark.system
 
 LINES = list(dict.fromkeys(line.text for line in lines_for("tests/helm/test_commands.py")))
 RELEASE = ("daemonsets", "peerd-ns", "peerd")
+DEFAULT_HOSTS = {host.removeprefix("https://") for host in VALUES["peerd"]["hosts"]}
 
 
 class Administrator:
@@ -73,6 +74,11 @@ def uses_own_ca(line: str) -> bool:
     return any(arguments in line for arguments in ("create ", "label ", "certs init", "gitops.yaml"))
 
 
+def is_for_production(line: str) -> bool:
+    """Whether a command installs the production values, which needs a new cluster."""
+    return "production.yaml" in line
+
+
 def mirrored_registries(cluster: Cluster) -> list[set[str]]:
     """The registries with mirror files, for each node."""
     return [set(cluster.mirror_files(name)) for name in cluster.hosts]
@@ -98,8 +104,22 @@ def test_commands_for_own_certificates(cluster: Cluster, tmp_path: Path) -> None
     assert mirrored_registries(cluster) == files
 
 
+def test_commands_for_production(cluster: Cluster, tmp_path: Path) -> None:
+    administrator = Administrator(cluster, tmp_path, filter(is_for_production, LINES))
+    shutil.copy(PRODUCTION_FILE, tmp_path / "production.yaml")
+    administrator.run("helm install")
+    assert administrator.remaining == []
+    check_members(cluster)
+    assert mirrored_registries(cluster) == [DEFAULT_HOSTS] * 2
+    for name in cluster.hosts:
+        assert cluster.ask(name, "http://127.0.0.1:30000/api/v1/status")[1]["cache"]["quota_bytes"] == 30 << 30
+    for resource, name in (("cronjobs", "peerd-taint"), ("podmonitors", "peerd"), ("prometheusrules", "peerd")):
+        assert cluster.api.get((resource, "peerd-ns", name)) is not None
+
+
 def test_commands_from_install_to_uninstall(cluster: Cluster, tmp_path: Path) -> None:
-    administrator = Administrator(cluster, tmp_path, filterfalse(uses_own_ca, LINES))
+    lines = [line for line in LINES if not uses_own_ca(line) and not is_for_production(line)]
+    administrator = Administrator(cluster, tmp_path, lines)
     administrator.run("helm install")
     assert "successfully rolled out" in administrator.run("rollout status")
     assert "16.0 MiB came from other nodes" in administrator.run("peerd selftest", code=1), (
@@ -110,7 +130,7 @@ def test_commands_from_install_to_uninstall(cluster: Cluster, tmp_path: Path) ->
     assert "reported by node-1" in findings
     assert "reported by node-2" in findings
     assert "2 members alive" in administrator.run("peerd doctor", code=1)
-    assert mirrored_registries(cluster) == [{"registry.example", "docker.io", "registry.k8s.io"}] * 2
+    assert mirrored_registries(cluster) == [{"registry.example", *DEFAULT_HOSTS}] * 2
 
     programs = dict(cluster.programs)
     values = Page.named("docs/registries.md").blocks("yaml")[0]

@@ -2,6 +2,7 @@
 
 import re
 import subprocess
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
@@ -9,7 +10,7 @@ import pytest
 
 from tests.containerd.folders import write_files
 from tests.docs.markdown import ROOT, Page, pages
-from tests.helm.chart import CHART, SCHEMA, VALUES, environment, render
+from tests.helm.chart import CHART, PRODUCTION, SCHEMA, VALUES, environment, render
 from tests.support import yaml_texts
 
 BLOCKS = {
@@ -53,6 +54,21 @@ def test_options_name_the_values_that_set_them() -> None:
     passed = re.findall(r'"PEERD_(\w+)" \$p\.([\w.]+)', (CHART / "templates" / "_helpers.tpl").read_text())
     assert len(passed) > 25
     assert {(name.lower().replace("_", "-"), value) for name, value in passed} <= set(rows)
+
+
+def test_page_explains_each_production_value() -> None:
+    named = Page.named("docs/production.md").code
+    for name in names_of(PRODUCTION):
+        assert any(f"{name}.".startswith(f"{one}.") for one in named), name
+
+
+def names_of(values: dict[str, Any]) -> Iterator[str]:
+    """The names of values as `--set` has them."""
+    for key, value in values.items():
+        if isinstance(value, dict):
+            yield from (f"{key}.{name}" for name in names_of(value))
+        else:
+            yield key
 
 
 def test_documented_memory() -> None:

@@ -2,8 +2,11 @@
 
 from typing import Any
 
+from tests.helm.chart import PRODUCTION
+
 MATRIX: dict[str, dict[str, Any]] = {
     "defaults": {},
+    "production": PRODUCTION,
     "hosts as a string, as in Azure/peerd's README": {
         "peerd": {"hosts": "mcr.microsoft.com ghcr.io  docker.io", "image": {"ref": "registry.example/peerd:1.2.3"}}
     },
