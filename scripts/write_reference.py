@@ -25,7 +25,7 @@ COMMANDS_HEAD = """# Commands
 
 <!-- written by scripts/write_reference.py from app/cli; `make generate` writes it again -->
 
-On Kubernetes, run a command behind `kubectl -n peerd-ns exec daemonset/peerd --`; it then uses that pod's node. Elsewhere,
+On Kubernetes, prefix each command with `kubectl -n peerd-ns exec daemonset/peerd --`; it then uses that pod's node. Elsewhere,
 `--node`, `PEERD_NODE`, `PEERD_HTTP_ADDR` or the file of `--config` names the node. As in Docker, `alpine` means
 `docker.io/library/alpine:latest`. The exit code is 1 after a failure, and 2 for invalid arguments.
 """

@@ -2,7 +2,7 @@
 
 import functools
 import os
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from typing import Any
 
 import click
@@ -48,8 +48,11 @@ class SettingsCommand(ExampleCommand):
                 formatter.write_dl(records)
 
 
-def settings_options(*names: str) -> Callable[[_Function], _Function]:
-    """Add these options of a node (by default all) and `--config` to a command, which receives them as `settings`."""
+def settings_options(*names: str, descriptions: Mapping[str, str] | None = None) -> Callable[[_Function], _Function]:
+    """Add these options of a node (by default all) and `--config` to a command, which receives them as `settings`.
+
+    `descriptions` replaces the help of options that mean something else in this command.
+    """
     chosen = [name for name in _HEADINGS if not names or name in names]
 
     def decorate(function: _Function) -> _Function:
@@ -60,7 +63,7 @@ def settings_options(*names: str) -> Callable[[_Function], _Function]:
 
         decorated: _Function = config_option(command)
         for name in reversed(chosen):
-            decorated = _option(name, Settings.model_fields[name])(decorated)
+            decorated = _option(name, Settings.model_fields[name], (descriptions or {}).get(name))(decorated)
         return decorated
 
     return decorate
@@ -78,13 +81,14 @@ def parsed_by(parse: Callable[[str], object], expected: str) -> _Function:
     return callback
 
 
-def _option(name: str, field: FieldInfo) -> Callable[[_Function], _Function]:
+def _option(name: str, field: FieldInfo, description: str | None) -> Callable[[_Function], _Function]:
     """Create an option.
 
     Its value stays text here, so that errors are the same in the environment and in the configuration file.
     """
     option = option_of(name)
-    text = f"{field.description} [default: {shown_default(field)}{'; may be repeated' if is_list(field) else ''}]"
+    repetition = "; may be repeated" if is_list(field) else ""
+    text = f"{description or field.description} [default: {shown_default(field)}{repetition}]"
     if field.annotation is bool:
         return click.option(f"{option}/--no-{option[2:]}", name, default=None, help=text)
     return click.option(

@@ -41,6 +41,7 @@ from app.settings import Settings
     "tls_key",
     "cache_dir",
     "cache_size",
+    descriptions={"hosts": "Registries that containerd should pull through the node."},
 )
 @click.option(
     "--overlaybd-config",

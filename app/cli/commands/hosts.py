@@ -38,7 +38,15 @@ def command() -> None:
         "peerd hosts install --hosts _default": "use it for all registries without their own directory",
     },
 )
-@settings_options("hosts", "hosts_dir", "containerd_config", "containerd_socket", "http_addr", "registry")
+@settings_options(
+    "hosts",
+    "hosts_dir",
+    "containerd_config",
+    "containerd_socket",
+    "http_addr",
+    "registry",
+    descriptions={"hosts": "Registries to mirror, or _default for all."},
+)
 def install(*, settings: Settings) -> None:
     """Make this node (at --http-addr) the first host of each registry in --hosts. Existing entries are left unchanged.
 
@@ -66,7 +74,14 @@ def install(*, settings: Settings) -> None:
     },
 )
 @click.option("--snapshots", is_flag=True, help="Also delete the prepared and kept snapshots that no image needs.")
-@settings_options("hosts", "hosts_dir", "containerd_config", "containerd_socket", "containerd_namespace")
+@settings_options(
+    "hosts",
+    "hosts_dir",
+    "containerd_config",
+    "containerd_socket",
+    "containerd_namespace",
+    descriptions={"hosts": "Restore only the files of these registries."},
+)
 def restore(*, snapshots: bool, settings: Settings) -> None:
     """Restore the original files of --hosts, or all.
 
