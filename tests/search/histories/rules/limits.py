@@ -7,7 +7,9 @@ summary says how many failures it has excused.
 from collections.abc import Mapping
 from enum import Enum
 
-SECURITY, KEEPING = "security.md", "keeping.md"
+SECURITY = "security.md"
+KEEPING = "keeping.md"
+OUTAGES = "outages.md"
 
 
 class Limit(Enum):
@@ -16,7 +18,7 @@ class Limit(Enum):
     # A client has got what upstream refuses
 
     STAYS_PUBLIC = SECURITY, "Its manifests and blobs that were public stay so."
-    PUBLIC_UNTIL_REFUSED = SECURITY, "every client, unless upstream has refused an anonymous request for it since"
+    PUBLIC_UNTIL_REFUSED = OUTAGES, "every client, unless upstream has refused an anonymous request for it since"
     CONSENT_TTL = SECURITY, "A revoked credential works for up to `--consent-ttl` and one second longer."
     UNSEEN_REFUSAL = SECURITY, "it works on nodes that have not seen it refused"
     REFUSAL_BY_404 = SECURITY, "Registries that refuse with 404 make a refusal look like a deletion."
@@ -27,8 +29,8 @@ class Limit(Enum):
     REFUSED = SECURITY, "the node that saw this gives that credential nothing private of the repository or URL"
     REFUSED_ELSEWHERE = SECURITY, "It gets nothing private of the repository, whatever other nodes have recorded."
     REFUSED_PART = SECURITY, "any other 404, another 4xx, or a login page | only the requested blob, file or manifest"
-    LOST_RECORD = SECURITY, "What they do not know to be allowed is refused, also if a record was lost."
-    EVICTED = SECURITY, "assumes that some node still has the content"
+    LOST_RECORD = OUTAGES, "What they do not know to be allowed is refused, also if a record was lost."
+    EVICTED = OUTAGES, "assumes that some node still has the content"
     NEVER_SEEN = KEEPING, "A private image can be pulled only with a credential that nodes saw accepted for it before."
     NOT_KNOWN_AS_PUBLIC = KEEPING, "Nodes know that it was public, or the holders have a credential for its registry."
     DELETED_FILE = KEEPING, "answers 404 for a model or URL | keep their copies | are refused"
