@@ -113,7 +113,7 @@ def examine_mirroring(facts: MirroringFacts) -> dict[str, list[Finding]]:
     The keys are the reasons of the metric `peerd_mirror_faults`.
     """
     is_mirrored = bool(facts.mirrors)
-    no_mirrors = ok("mirrors", "--hosts names no registry")
+    no_mirrors = ok("mirrors", "not checked, because this node writes no mirror files")
     return {
         "containerd": [check_containerd(facts.containerd, mirrored=is_mirrored)],
         "config_path": [check_config(facts.config, facts.containerd.version) if is_mirrored else no_mirrors],

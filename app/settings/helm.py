@@ -54,6 +54,7 @@ HELM_VALUES: Final[Mapping[str, str | None]] = {
     "share_filter": "containerd.shareFilter",
     "prepare": "prepare",
     "hosts": "hosts",
+    "manual_hosts": "hosts",
     "hosts_dir": "containerd.hostsDir",
     "containerd_config": "containerd.config",
     "startup_taint": "startupTaint.key",

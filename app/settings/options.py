@@ -337,6 +337,10 @@ class ContainerdOptions(Options):
         "Registries to mirror. The node adds itself to their hosts.toml files at start, and again if"
         " another program rewrites them. Registries removed from the list get their original file back."
     )
+    manual_hosts: Annotated[tuple[Mirrored, ...], _SEVERAL] = _list(
+        "Registries for which you name this node as a mirror yourself. The node reaches them and passes on their logins "
+        "as for --hosts. This list changes no mirror file, and excludes no other registry."
+    )
     hosts_dir: Directory | None = _option(
         None,
         "Folder of containerd's hosts.toml files. Leave it out unless --containerd-config cannot be read. Settings in later folders of "

@@ -32,6 +32,7 @@ class UpstreamConfig:
         hubs: the URLs of `--hub`, without its default.
         hosts: `--hosts`, names or URLs. If there are any and `_default` is not among them, other registries are
             refused.
+        manual_hosts: `--manual-hosts`: like `hosts`, but they do not cause others to be refused.
         default_registry: `--default-registry`, which is allowed even if `hosts` does not list it.
         proxies: `Proxies.from_environment(os.environ)`.
         registry_tls: finds containerd's TLS settings for a registry.
@@ -45,6 +46,7 @@ class UpstreamConfig:
     ca: Path | None = None
     hubs: tuple[str, ...] = ()
     hosts: tuple[str, ...] = ()
+    manual_hosts: tuple[str, ...] = ()
     default_registry: str | None = None
     proxies: Proxies = field(default_factory=Proxies)
     registry_tls: ReadRegistryTls = field(default=lambda _name, _host, _port: RegistryTls(), repr=False)
@@ -62,6 +64,7 @@ def upstream_config(settings: Settings, environ: Mapping[str, str]) -> UpstreamC
         deny_unlisted=settings.upstream_deny_unlisted,
         ca=settings.upstream_ca,
         hosts=tuple(str(one) for one in settings.hosts),
+        manual_hosts=tuple(str(one) for one in settings.manual_hosts),
         default_registry=settings.default_registry or docker_hub.NAME,
         proxies=Proxies.from_environment(environ),
     )
@@ -81,14 +84,15 @@ class RegistryNames:
             normal_registry(name): _option_url(url, f"--registry {name}") for name, url in config.registries.items()
         }
         self.located = frozenset(self._bases)
-        for host in config.hosts:
+        hosts = (*config.hosts, *config.manual_hosts)
+        for host in hosts:
             if host.startswith("http://"):
                 self._bases.setdefault(normal_registry(_without_scheme(host)), _option_url(host, "--hosts"))
-        mirrored = [_without_scheme(host) for host in config.hosts]
         defaults = [config.default_registry] if config.default_registry else []
-        listed = {normal_registry(name) for name in (*mirrored, *config.registries, *defaults)}
+        listed = {normal_registry(name) for name in (*map(_without_scheme, hosts), *config.registries, *defaults)}
         self.listed = frozenset(listed - {"_default"})
-        self._allowed_registries = self.listed if mirrored and "_default" not in mirrored else None
+        is_limited = config.hosts and "_default" not in map(_without_scheme, config.hosts)
+        self._allowed_registries = self.listed if is_limited else None
         option_hosts = frozenset((url.origin.host, url.origin.port) for url in self._option_urls(config))
         self.policy = Policy(tuple(map(HostPattern.parse, config.allow)), option_hosts, config.deny_unlisted)
         self._listed_bases: dict[str, UpstreamUrl] = {}
@@ -130,7 +134,7 @@ class RegistryNames:
         """The servers that options name, and which are therefore allowed."""
         yield from self._bases.values()
         yield from (_option_url(text, "--hub") for text in config.hubs)
-        for host in config.hosts:
+        for host in (*config.hosts, *config.manual_hosts):
             if _without_scheme(host) != "_default":
                 yield _option_url(host if "://" in host else f"https://{host}", "--hosts")
             if normal_registry(_without_scheme(host)) == docker_hub.NAME:

@@ -20,8 +20,8 @@ peerd:
   # Labels of all resources and pods.
   commonLabels: {}
 
-  # Decides where containerd's files are: eks, gke, aks, k3s, rke2, k0s, kind, talos or generic. With auto, Helm asks the cluster;
-  # `helm template` and Argo CD cannot do that, so set the platform for GKE, k3s, RKE2, k0s and Talos.
+  # Decides where containerd's files are: eks, gke, aks, k3s, rke2, k0s, kind, talos, bottlerocket or generic. With auto, Helm asks the
+  # cluster; `helm template` and Argo CD cannot do that, so set the platform for GKE, k3s, RKE2, k0s and Talos. Always set it for Bottlerocket.
   platform: auto
 
   # debug, info, warning or error
@@ -30,7 +30,7 @@ peerd:
   logFormat: json
 
   # Write containerd's hosts.toml files. With false, peerd restores what it wrote before, and you configure http://127.0.0.1:30000
-  # as a mirror yourself.
+  # as a mirror yourself. List those registries in `hosts` all the same (docs/containerd.md#configure-the-mirror-yourself).
   configureMirrors: true
 
   # Registries to mirror, as a list or as one text separated by spaces, with or without scheme. _default means every registry

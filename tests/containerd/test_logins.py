@@ -111,7 +111,7 @@ def proxy() -> Iterator[TokenRegistry]:
 def node(new_folder: Callable[[], Path], origin: Origin, proxy: TokenRegistry) -> Iterator[Node]:
     proxy_url = proxy.origin.url.replace("127.0.0.1", "localhost")
     options = "--registry", f"tokens.test={origin.url}", "--registry", f"proxied.test={proxy_url}"
-    with running_alone(new_folder(), *options) as node:
+    with running_alone(new_folder(), *options, "--manual-hosts", origin.url) as node:
         yield node
 
 
@@ -166,6 +166,13 @@ def test_private_image_through_node(puller: Puller) -> None:
     )
     sent = [path for path in puller.registry.sent if path.startswith(f"/v2/{repository}/blobs/")]
     assert len(sent) == len(image.layers) + 1, "the second pod gets its bytes from the cache"
+
+
+def test_private_image_of_a_manual_host(puller: Puller) -> None:
+    """Only `--manual-hosts` says that the registry of this name has no TLS, and that containerd may log in for it."""
+    repository, image = publish(puller, "manual")
+    puller.must_pull(image, repository, "pod", name=puller.registry.origin.netloc)
+    assert puller.registry.asked(repository, "containerd/") == []
 
 
 def test_replacing_registry_gets_no_secret_of_pod(puller: Puller, proxy: TokenRegistry) -> None:

@@ -20,7 +20,7 @@ PATHS = next(number for number, row in enumerate(ROWS) if row[0] == "peerd.platf
 def test_paths_match_the_chart(row: list[str]) -> None:
     names, socket, config, content = row
     for name in names.replace("`", "").split(", ")[:1]:
-        options = environment(render({"peerd": {"platform": name}}))
+        options = environment(render({"peerd": {"platform": name, "configureMirrors": False}}))
         assert options["PEERD_CONTAINERD_SOCKET"] == socket
-        assert options["PEERD_CONTAINERD_CONFIG"] == config
+        assert options.get("PEERD_CONTAINERD_CONFIG", "not mounted") == config
         assert Path(options["PEERD_CONTAINERD_CONTENT_DIR"]).parent == Path(content)

@@ -20,7 +20,7 @@ BLOCKS = {
     if not block.startswith("apiVersion:")  # Objects for kubectl.
 }
 # Two files for `--config`, and a container's environment.
-NOT_VALUES = {"docs/configuration.md 1", "docs/platforms.md 1", "docs/models.md 2"}
+NOT_VALUES = {"docs/configuration.md 1", "docs/platforms.md 2", "docs/models.md 2"}
 
 
 @pytest.mark.parametrize("name", sorted(BLOCKS.keys() - NOT_VALUES))

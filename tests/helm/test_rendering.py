@@ -259,6 +259,7 @@ def test_registries_without_mirrors(rendered: Rendered, tmp_path: Path) -> None:
     documents = rendered("mirrors not configured")
     settings = settings_of(documents, tmp_path)
     assert settings.hosts == ()
+    assert [str(one) for one in settings.manual_hosts] == ["docker.io", "http://example.local:5000"]
     assert settings.upstream_allow == ("docker.io", "example.local:5000")
     assert settings.share_filter is not None
     shared = ["docker.io/library/a:1", "example.local:5000/a:1", "docker.io.evil.example/a:1", "ghcr.io/a/b:1"]

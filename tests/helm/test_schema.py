@@ -27,7 +27,7 @@ from tests.support import yaml_texts
         ("image.ref=x", "Additional property image is not allowed"),
         ("peerd.image.ref=", "peerd.image.ref: Does not match pattern"),
         ("peerd.image.pullPolicy=Sometimes", '"Always", "IfNotPresent", "Never"'),
-        ("peerd.platform=K3S", '"k3s", "rke2", "k0s", "kind", "talos", "generic"'),
+        ("peerd.platform=K3S", '"k3s", "rke2", "k0s", "kind", "talos", "bottlerocket", "generic"'),
         ("peerd.logLevel=loud", '"debug", "info", "warn", "warning", "error"'),
         ("peerd.configureMirrors=yes", "peerd.configureMirrors: Invalid type. Expected: boolean, given: string"),
         ("peerd.hosts=https://ghcr.io/path", "peerd.hosts: Does not match pattern"),

@@ -11,7 +11,7 @@ from click.testing import CliRunner
 from app.cli import main
 from app.containerd.mirrors import install
 from tests.containerd.folders import Tree, snapshot
-from tests.helm.chart import Document, containers, environment, only, peerd_of, render, serve_of
+from tests.helm.chart import Document, containers, environment, only, peerd_of, pod_specs, refusal, render, serve_of
 from tests.platforms.platforms import FOLDER, PLATFORMS, Platform
 from tests.support.machine import machine
 
@@ -50,7 +50,9 @@ def configuration_files() -> dict[str, Tree]:
     return {folder: snapshot(Path(folder)) for folder in ("/etc", "/var/lib")}
 
 
-@pytest.mark.parametrize("platform", PLATFORMS, ids=lambda platform: platform.files)
+@pytest.mark.parametrize(
+    "platform", [one for one in PLATFORMS if one.files != "bottlerocket"], ids=lambda one: one.files
+)
 def test_chart_installs_and_restores_mirrors(platform: Platform, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(install, "release_at", lambda _: platform.containerd)
     documents = rendered(*HELM.get(platform.files, ()))
@@ -93,3 +95,26 @@ def test_chart_installs_mirrors_behind_symlink(monkeypatch: pytest.MonkeyPatch) 
         run = node.run(partial(CliRunner().invoke, main, ["hosts", "install", "--hosts", "docker.io"]))
         assert run.exit_code == 0, run.output
         assert "127.0.0.1" in node.run(Path("/etc/docker/certs.d/docker.io/hosts.toml").read_text)
+
+
+def test_pods_on_bottlerocket_work_without_containerds_configuration() -> None:
+    """SELinux closes its folder."""
+    documents = render({"peerd": {"platform": "bottlerocket", "configureMirrors": False}})
+    pods = [pod for _, pod in pod_specs(documents)]
+    assert {one["hostPath"]["path"] for pod in pods for one in pod["volumes"] if "hostPath" in one} == {
+        "/run/containerd",
+        "/var/lib/containerd/io.containerd.content.v1.content",
+        "/var/lib/peerd",
+    }
+    for pod in pods:
+        mounted = {mount["name"] for container in containers(pod) for mount in container.get("volumeMounts", ())}
+        assert mounted == {one["name"] for one in pod["volumes"]}
+    assert [one["name"] for one in containers(peerd_of(documents)["spec"]["template"]["spec"])] == ["prepare", "peerd"]
+    restore = containers(only(documents, "DaemonSet", "peerd-restore")["spec"]["template"]["spec"])[0]
+    with machine({}) as node:
+        run = node.run(partial(CliRunner().invoke, main, restore["command"][1:]))
+    assert run.exit_code == 0, run.output
+
+
+def test_mirror_files_on_bottlerocket_are_refused() -> None:
+    assert "set peerd.configureMirrors=false" in refusal({"peerd": {"platform": "bottlerocket"}})

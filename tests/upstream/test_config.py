@@ -52,6 +52,7 @@ def test_invalid_registry_name(registry: str) -> None:
         ),
         pytest.param(UpstreamConfig(hosts=("https://ghcr.io/",)), ["ghcr.io"], ["quay.io"], id="a URL in --hosts"),
         pytest.param(UpstreamConfig(hosts=("_default",)), ["ghcr.io", "quay.io"], [], id="_default: all"),
+        pytest.param(UpstreamConfig(manual_hosts=("ghcr.io",)), ["ghcr.io", "quay.io"], [], id="--manual-hosts: all"),
         pytest.param(UpstreamConfig(hosts=("ghcr.io", "_default")), ["quay.io"], [], id="_default and others"),
         pytest.param(
             UpstreamConfig(hosts=("ghcr.io",), registries={"example.local": "http://127.0.0.1:1"}),
@@ -101,6 +102,12 @@ def test_hosts_in_options_are_allowed() -> None:
     for host, port in [("10.0.0.1", 5501), ("ghcr.io", 80), ("host", 443), ("a.corp", 443), ("quay.io", 443)]:
         with pytest.raises(UpstreamForbidden):
             rules.check_host(host, port)
+
+
+def test_manual_hosts_are_reached_like_hosts() -> None:
+    hosts = ("docker.io", "http://insecure.corp", "host:5000", "_default")
+    manual, written = RegistryNames(UpstreamConfig(manual_hosts=hosts)), RegistryNames(UpstreamConfig(hosts=hosts))
+    assert vars(manual) == vars(written)
 
 
 def test_origins_of_registries() -> None:

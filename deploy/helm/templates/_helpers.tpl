@@ -221,6 +221,10 @@ its nodes only once.
 {{- $_ := set $paths "config" "/etc/cri/containerd.toml" -}}
 {{- $_ := set $paths "hostsDir" "/etc/cri/conf.d/hosts" -}}
 {{- $_ := set $paths "laterHostsDirs" list -}}
+{{- else if eq $platform "bottlerocket" -}}
+{{- /* SELinux keeps pods from reading /etc/containerd. Without `config`, they mount no configuration and have no mirror files to restore. */ -}}
+{{- $_ := set $paths "config" "" -}}
+{{- $_ := set $paths "laterHostsDirs" list -}}
 {{- end -}}
 {{- range $name := keys $paths -}}
 {{- $given := get $.Values.peerd.containerd $name -}}
@@ -261,9 +265,11 @@ With `ownFolder`, only the mirror folders can be written.
   mountPath: {{ dir .paths.socket }}
   mountPropagation: HostToContainer
   readOnly: true
+{{- if .paths.config }}
 - name: containerd-config
   mountPath: {{ dir .paths.config }}
   readOnly: {{ or .readOnly (not (empty .ownFolder)) }}
+{{- end }}
 {{- if and .ownFolder (not (has .ownFolder (include "peerd.namedMirrorFolders" .paths | fromYamlArray))) }}
 - name: usual-mirror-files
   mountPath: {{ .ownFolder }}
@@ -281,7 +287,8 @@ With `ownFolder`, only the mirror folders can be written.
 {{- end }}
 
 {{- define "peerd.mirrorVolumes" -}}
-{{- $folders := dict "containerd-run" (dir .socket) "containerd-config" (dir .config) -}}
+{{- $folders := dict "containerd-run" (dir .socket) -}}
+{{- with .config }}{{ $_ := set $folders "containerd-config" (dir .) }}{{ end -}}
 {{- with .hostsDir }}{{ $_ := set $folders "mirror-files" . }}{{ end -}}
 {{- range $index, $folder := without (.laterHostsDirs | default list) .hostsDir -}}
 {{- $_ := set $folders (printf "later-mirror-files-%d" $index) $folder -}}
@@ -299,7 +306,9 @@ With `ownFolder`, only the mirror folders can be written.
 - peerd
 - hosts
 - restore
-- --containerd-config={{ .config }}
+{{- with .config }}
+- --containerd-config={{ . }}
+{{- end }}
 - --containerd-socket={{ .socket }}
 {{- with .hostsDir }}
 - --hosts-dir={{ . }}
@@ -398,7 +407,9 @@ Empty ones are omitted.
 {{- if $p.configureMirrors -}}
 {{- $_ := set $options "PEERD_HOSTS" (include "peerd.words" $p.hosts) -}}
 {{- else -}}
-{{/* --hosts would write mirror files. These two options have its other effects. */}}
+{{- /* --hosts would write mirror files, refuse other registries, and narrow a share filter. */}}
+{{- $_ := set $options "PEERD_MANUAL_HOSTS" (include "peerd.words" $p.hosts) -}}
+{{- /* Unlike the list, this allows a name without a port at every port. */}}
 {{- $names := splitList " " $allow -}}
 {{- range include "peerd.words" $p.hosts | splitList " " }}{{ if ne . "_default" }}{{ $names = append $names (regexReplaceAll "^https?://" . "" | trimSuffix "/") }}{{ end }}{{ end -}}
 {{- $allow = $names | compact | uniq | join " " -}}

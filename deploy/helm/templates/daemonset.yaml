@@ -2,6 +2,10 @@
 {{- $p := .Values.peerd }}
 {{- $containerd := include "peerd.containerdPaths" . | fromYaml }}
 {{- $writesMirrors := and $p.configureMirrors (include "peerd.words" $p.hosts) }}
+{{- if and $writesMirrors (not $containerd.config) }}
+{{- fail "on Bottlerocket, pods cannot write containerd's mirror files: set peerd.configureMirrors=false, and name the mirror in the nodes' settings (docs/platforms.md#bottlerocket)" }}
+{{- end }}
+{{- $restoresMirrors := and (not $writesMirrors) $containerd.config }}
 {{- $ownFolder := and $writesMirrors (include "peerd.ownMirrorFolder" .) }}
 {{- $podLabels := include "peerd.merged" (dict "chart" (include "peerd.podLabels" .) "user" $p.commonLabels) }}
 {{- $address := include "peerd.host" $p.addresses.http | default "127.0.0.1" }}
@@ -50,7 +54,9 @@ spec:
       securityContext:
         {{- toYaml . | nindent 8 }}
       {{- end }}
+      {{- if or (not $p.tls.volume) $writesMirrors $restoresMirrors }}
       initContainers:
+      {{- end }}
         {{- if or (not $p.tls.volume) $writesMirrors }}
         # Does what the container on the network must not: it sees the CA's key, and can write next to containerd's configuration, where a link to
         # the mirror folder may be needed. Both run at once, because each init container delays the start by seconds.
@@ -105,7 +111,7 @@ spec:
             {{- include "peerd.mirrorMounts" (dict "paths" $containerd "readOnly" false) | nindent 12 }}
             {{- end }}
         {{- end }}
-        {{- if not $writesMirrors }}
+        {{- if $restoresMirrors }}
         # Removes mirrors that an earlier release may have written.
         - name: restore
           image: {{ include "peerd.image" . | quote }}
