@@ -9,7 +9,7 @@ from bench.gossip_simulation import SCENARIOS, Cluster, NetworkConditions
 
 
 def main() -> int:
-    """Simulate a cluster and check the figures that docs/gossip.md gives. Exits with 1 if a check fails."""
+    """Simulate a cluster and check the figures that bench/README.md gives. Exits with 1 if a check fails."""
     parser = argparse.ArgumentParser(prog="python -m peerd_gossip.simulation", description=main.__doc__)
     parser.add_argument("scenario", choices=[*SCENARIOS, "all"])
     parser.add_argument("--members", type=int, default=200)

@@ -1,4 +1,4 @@
-"""Scenarios for simulated clusters; each measures a figure of docs/gossip.md.
+"""Scenarios for simulated clusters; each measures a figure of bench/README.md.
 
 Each returns an Outcome with the measured figures and the checks that failed.
 """

@@ -54,5 +54,5 @@ class Page:
 
 def pages() -> list[Page]:
     """All pages of the documentation."""
-    paths = [*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md")]
+    paths = [*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md"), ROOT / "tests/search/compare/README.md"]
     return [Page.named(str(path.relative_to(ROOT))) for path in sorted(paths)]

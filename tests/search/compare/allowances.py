@@ -1,4 +1,4 @@
-"""What a pull or a download may cost with peerd: the table of allowances in docs/differences.md. Pure."""
+"""What a pull or a download may cost with peerd: the tables of README.md. Pure."""
 
 from tests.search.compare.costs import Cost
 from tests.search.compare.machines import Result, content_bytes

@@ -12,7 +12,7 @@ _TICK_SECONDS = 0.1
 
 @dataclass
 class Cost:
-    """The rows of the table of allowances in docs/differences.md.
+    """The rows of the table of allowances in README.md.
 
     Attributes:
         sent_bytes: of layers and files, by upstream.

@@ -1,4 +1,4 @@
-"""Large downloads through a node cost what they would without it, plus the allowances of docs/differences.md.
+"""Large downloads through a node cost what they would without it, plus the allowances of README.md.
 
 Each third of `PEERD_COMPARE_SEEDS` is also the seed of a workload. `PEERD_COMPARE_FAULT` names a fault to put back.
 """

@@ -1,4 +1,4 @@
-"""How reads through peerd may differ from those without it: the section on overlaybd in docs/differences.md. Pure."""
+"""How reads through peerd may differ from those without it: the section on overlaybd in ../README.md. Pure."""
 
 from collections.abc import Iterator
 
@@ -17,7 +17,7 @@ def is_bypassed(situation: Situation) -> bool:
 
 
 def differences(situation: Situation, without: Result, through: Result) -> Iterator[tuple[str, str]]:
-    """The kind and a description of each difference that the manual does not allow."""
+    """The kind and a description of each difference that is not allowed."""
     assert not without.experience.failures
     met = through.experience
     if met.failures:

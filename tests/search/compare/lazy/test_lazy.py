@@ -1,4 +1,4 @@
-"""overlaybd's reads through peerd end and cost as they would without it, except as docs/differences.md says.
+"""overlaybd's reads through peerd end and cost as they would without it, except as ../README.md says.
 
 `PEERD_COMPARE_SEEDS` has the seeds, `PEERD_COMPARE_PROGRAM` the path of another peerd, and `PEERD_COMPARE_FAULT` the
 name of a fault to put back.
