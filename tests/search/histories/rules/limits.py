@@ -42,7 +42,7 @@ class Limit(Enum):
     DAMAGED = SECURITY, "The cache's disk is trusted to keep files private, but not to keep them intact."
     REPLACED = KEEPING, "keep more copies than you replace nodes at a time"
     GIVING_WAY = KEEPING, "still has all of it | evicts it within seconds"
-    NO_ROOM_FOR_BOTH = KEEPING, "If a new version of that repository does not fit otherwise, replaced versions give way"
+    NO_ROOM_FOR_BOTH = KEEPING, "does not fit otherwise, replaced versions are no longer kept"
 
     # An entry does not become ready
 
@@ -60,7 +60,7 @@ class Limit(Enum):
     INVALID_ENTRY = KEEPING, "No entry is removed until you correct it."
     EMPTY_FILE = KEEPING, "empty the file | Nothing changes."
     UNUSABLE_LIST = KEEPING, "It keeps its content, but serves deleted images only after you correct the list."
-    LATE_LIST = KEEPING, "A node whose list still lacks the entry is waited for only for two minutes."
+    LATE_LIST = KEEPING, "The command waits up to two minutes for a node to receive the new list."
 
     def __init__(self, page: str, words: str) -> None:
         self.page = page
