@@ -152,6 +152,9 @@ class HubSource:
             raise HubRefused(response)
         etag = _etag(answer.headers)
         size = _size(answer.headers)
+        is_page = response.headers.get("content-type", "").startswith("text/html")
+        if is_page and "X-Repo-Commit" not in answer.headers and known and known.status == 200 and size != known.size:
+            raise SourceLied(f"{self.url}/{target} has become a page, although a commit never changes")
         # A mirror may pass on the ETag of the hub's storage, which looks like a SHA-256 but is another hash.
         if "X-Linked-Etag" in answer.headers and _SHA256.fullmatch(etag):
             return HubResponse.of_file(target.revision, etag, size, Digest("sha256", etag)), None

@@ -1,0 +1,39 @@
+"""What a node takes for a hub's answer about a file."""
+
+from types import SimpleNamespace
+
+import pytest
+
+from app.content.digest import Digest
+from app.errors import SourceLied
+from app.http1 import Headers
+from app.hub.response import HubResponse
+from app.hub.source import HubSource
+from app.hub.target import parse_target
+from app.upstream.messages import Answer
+from tests.support.virtual_time import in_virtual_time
+
+COMMIT, FILE = "c" * 40, b"<html>A demo</html>"
+
+
+async def file_after(page: bytes) -> bytes | None:
+    """The bytes of a file that was FILE before, if the hub now answers each request with a page."""
+
+    async def ask(method: str, *_: object) -> Answer:
+        headers = Headers([(b"Content-Type", b"text/html"), (b"Content-Length", b"%d" % len(page))])
+        return Answer(200, headers, page if method == "GET" else b"")
+
+    source = HubSource("https://hub.test", SimpleNamespace(ask=ask))
+    known = HubResponse.of_file(COMMIT, "1", len(FILE), Digest.of(FILE))
+    return (await source.file(parse_target(f"org/model/resolve/{COMMIT}/index.html"), None, known))[1]
+
+
+@in_virtual_time
+async def test_maintenance_page_does_not_replace_a_file_of_a_commit() -> None:
+    with pytest.raises(SourceLied, match="has become a page"):
+        await file_after(b"<html>Maintenance</html>")
+
+
+@in_virtual_time
+async def test_file_may_be_a_page_itself() -> None:
+    assert await file_after(FILE) == FILE
