@@ -43,19 +43,19 @@ FAULTS = {
     ),
     "kept-content-yields-to-the-disk": _fault(
         3,
-        {"list", "delete", "fill"},
+        {"list before delete", "delete before fill", "fill all"},
         ("keeping/rules.py", "if is_short and is_at_upstream:", "if is_short:"),
         ("keeping/releases.py", " and not held.is_deleted", ""),
     ),
     "gossip-is-enough-to-give-up": _fault(
         3,
-        {"list", "delete", "y"},
+        {"list before delete", "list each", "list y"},
         ("keeping/rules.py", "return has_successor and (is_spare or ", "return is_spare or (has_successor and "),
         ("keeping/listing/kept_list.py", "len(self.holders(goal, version)", "len(self.holders(goal)"),
     ),
     "typo-voids-the-list": _fault(
         3,
-        {"list", "delete", "typo"},
+        {"list before delete", "delete before typo", "typo all"},
         ("keeping/listing/entries.py", "return tuple(entries),", "return () if faults else tuple(entries),"),
     ),
     "kept-bytes-are-not-hashed": _fault(
@@ -65,16 +65,16 @@ FAULTS = {
         ("keeping/holdings.py", "await self.hash(goal_id)", "pass"),
     ),
     "wait-trusts-an-old-list": _fault(
-        4, {"list", "wait"}, ("keeping/overview.py", "self._kept.is_outdated(identity)", "False")
+        4, {"wait all"}, ("keeping/overview.py", "self._kept.is_outdated(identity)", "False")
     ),
     "access-belongs-to-a-password": _fault(
         4,
-        {"list", "renew_password"},
+        {"workers", "renew_password", "list team/app:1"},
         ("consent/rule.py", "return self.is_node and not self.is_borrowed", "return False"),
     ),
     "passing-401-is-for-ever": _fault(
         3,
-        {"list", "delete", "401"},
+        {"list before delete", "delete before outage", "list team/app:1", "delete team/app:1", "outage 401"},
         ("consent/ledger.py", "not identity.is_lasting or hidden_from(", "True or hidden_from("),
     ),
     "newest-name-wins": _fault(
@@ -139,12 +139,12 @@ FAULTS = {
     ),
     "token-of-one-pull-is-a-reader": _fault(
         4,
-        {"tokens", "pull before delete", "delete before list", "list team/app:2"},
+        {"tokens", "pull team/app:2", "delete team/app:2", "list team/app:2"},
         ("consent/copies.py", "one.scope.wants_password and ", ""),
     ),
     "grant-stays-where-the-pod-ran": _fault(
         7,
-        {"workers", "pull before replace", "make_private org/model"},
+        {"replace workers", "pull before replace", "make_private org/model"},
         ("consent/holders.py", "theirs if as_holder else ", ""),
     ),
     "grant-covers-one-commit": _fault(
