@@ -167,7 +167,7 @@ class ChunkCache:
             entry.replace_meta(replace(meta, key=key, verified=False, proof=None))
         elif folder != self.layout.content(meta.key):
             if not entry.verified:
-                raise ValueError("its folder belongs to other content")
+                raise ValueError("its directory belongs to other content")
             entry.move(self.layout.content(meta.key))  # `promote` was interrupted.
 
     async def _wait_for_former_owner(self) -> None:

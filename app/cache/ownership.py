@@ -68,7 +68,7 @@ def owned(layout: Layout) -> Iterator[Ownership]:
             lock, readers = (files.enter_context(path.open("a")) for path in (layout.lock, layout.readers))
         except OSError as error:
             raise CacheRefused(
-                f"{where} cannot be the cache folder: {error.strerror}; set --cache-dir to a writable folder on a local disk"
+                f"{where} cannot be the cache directory: {error.strerror}; set --cache-dir to a writable directory on a local disk"
             ) from error
         if not _locks(lock):
             raise CacheRefused(f"{where} is in use by another peerd; give each node a separate --cache-dir")

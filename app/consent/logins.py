@@ -96,7 +96,7 @@ class Logins:
         if not self._refusals.pop(image).has_pull_failed and registry not in self._warned:
             self._warned[registry] = None
             log.warning(
-                "containerd seems to pull private images of %s past this node, so they are not shared: %s",
+                "containerd seems to pull private images of %s directly, so they are not shared: %s",
                 registry,
                 cause,
             )
@@ -116,5 +116,5 @@ def _cause(location: BlobInRegistry | ManifestInRegistry, error: UpstreamRefused
     sent = "no credential" if location.authorization is None else "a credential that upstream refuses"
     return (
         f"it sends this node {sent}, as it does if the password is in its own configuration; "
-        f"give pods a pull secret, or {NODE_CREDENTIAL_ADVICE}"
+        f"give pods imagePullSecrets, or {NODE_CREDENTIAL_ADVICE}"
     )

@@ -64,7 +64,7 @@ NO_SOURCE = Cause(
 
 REFUSED = Cause(
     "the registry refuses this node, or containerd sent it no credential",
-    f"give pods a pull secret, or {NODE_CREDENTIAL_ADVICE}",
+    f"give pods imagePullSecrets, or {NODE_CREDENTIAL_ADVICE}",
 )
 
 

@@ -14,7 +14,7 @@ from app.settings import Settings
 # With less free space, a disk that other programs also write to is practically full.
 _FREE_BYTES_MIN = 1 << 30
 
-_OTHER_FOLDER = "set --cache-dir to a folder on a local disk that peerd can write to"
+_OTHER_FOLDER = "set --cache-dir to a directory on a local disk that peerd can write to"
 _FULL = failed("disk", "the cache's disk is full", "free some space, or set a smaller --cache-size")
 _NO_ROOM = warning(
     "disk",

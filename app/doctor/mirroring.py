@@ -168,7 +168,7 @@ def check_config(facts: ConfigFacts, version: str | None) -> Finding:
     if config.is_joined and not facts.is_linked:
         return failed(
             subject,
-            f"containerd takes the list in config_path for the name of one folder, {joined_path(config.config_path)}, which does not exist",
+            f"containerd takes the list in config_path for the name of one directory, {joined_path(config.config_path)}, which does not exist",
             "run `peerd hosts install` with the node's options, which creates a link of that name, or "
             f'set config_path = "{facts.mirror_folder}" in {facts.path} and restart containerd',
         )
@@ -226,7 +226,7 @@ def check_mirror_file(facts: MirrorFileFacts, url: str) -> Finding:
         return warning(
             subject,
             f"containerd stops at {facts.file.parent} and does not read {', '.join(facts.hidden)}",
-            f"{advice}, which copies the settings if peerd made this folder; otherwise copy them into {facts.file}",
+            f"{advice}, which copies the settings if peerd made this directory; otherwise copy them into {facts.file}",
         )
     if facts.hosts[0] != url:
         return warning(subject, f"{facts.file} asks {facts.hosts[0]} before {url}", "put peerd's host first")
@@ -239,7 +239,7 @@ def check_logins(facts: MirroringFacts) -> list[Finding]:
         warning(
             f"login at {host}",
             f"containerd does not send peerd the password in registry.configs of {facts.config.path}, so private images are not shared",
-            "give pods a pull secret, or name the file with the password in --registry-auth, "
+            "give pods imagePullSecrets, or name the file with the password in --registry-auth, "
             "which lets all clients of this node pull them",
         )
         for host in facts.unknown_passwords

@@ -202,7 +202,7 @@ class TrustOptions(Options):
 class CacheOptions(Options):
     """Cache."""
 
-    cache_dir: Directory = _option("/var/lib/peerd", "Folder of the chunk cache, on a local disk.")
+    cache_dir: Directory = _option("/var/lib/peerd", "Directory of the chunk cache, on a local disk.")
     cache_size: Bytes = _option(
         "10GiB",
         "Maximum size of the cache; less if the disk is smaller or full. It should hold twice the images that start "
@@ -324,7 +324,7 @@ class ContainerdOptions(Options):
     containerd_namespace: Word = _option("k8s.io", "containerd namespace whose images are shared.")
     containerd_content_dir: Directory | None = _option(
         None,
-        "containerd's content folder, from which blobs are sent directly. If it is unreadable, they are read through"
+        "containerd's content directory, from which blobs are sent directly. If it is unreadable, they are read through"
         " containerd, which is slower.",
         shown="found: the one that --containerd-config leads to",
     )
@@ -343,9 +343,9 @@ class ContainerdOptions(Options):
     )
     hosts_dir: Directory | None = _option(
         None,
-        "Folder of containerd's hosts.toml files. Leave it out unless --containerd-config cannot be read. Settings in later folders of "
+        "Directory of containerd's hosts.toml files. Leave it out unless --containerd-config cannot be read. Settings in later directories of "
         "config_path are copied into them.",
-        shown="first folder of config_path in --containerd-config, else /etc/containerd/certs.d",
+        shown="first directory of config_path in --containerd-config, else /etc/containerd/certs.d",
     )
     containerd_config: FilePath = _detected(
         distributions.find_config,
@@ -381,7 +381,7 @@ class TransferOptions(Options):
     take_over: bool = _option(
         False,
         "Take over from a peerd that runs with the same --cache-dir. It hands its listeners over, so no connection is refused; a version that "
-        "cannot do so is waited for. When off, a folder or an address in use is an error.",
+        "cannot do so is waited for. When off, a directory or an address in use is an error.",
     )
 
 

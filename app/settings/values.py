@@ -357,7 +357,7 @@ def _expanded(path: Path) -> Path:
     try:
         return path.expanduser()
     except RuntimeError:
-        raise ValueError("begins with a home folder that is unknown") from None
+        raise ValueError("begins with a home directory that is unknown") from None
 
 
 def _existing(path: Path) -> Path:
@@ -440,6 +440,6 @@ NodeLabel = Annotated[tuple[str, str], _text(_parse_node_label), Notation("KEY=V
 _Path = Annotated[Path, AfterValidator(_expanded)]
 ExistingFile = Annotated[_Path, AfterValidator(_existing), Notation("FILE", "the path of a file that exists")]
 FilePath = Annotated[_Path, Notation("FILE", "a path")]
-Directory = Annotated[_Path, Notation("DIR", "the path of a folder")]
+Directory = Annotated[_Path, Notation("DIR", "the path of a directory")]
 Pattern = Annotated[re.Pattern[str], Notation("REGEX", "a regular expression, e.g. ^ghcr\\.io/")]
 Word = Annotated[str, Notation("NAME", "a name")]

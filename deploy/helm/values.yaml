@@ -34,7 +34,7 @@ peerd:
   configureMirrors: true
 
   # Registries to mirror, as a list or as one text separated by spaces, with or without scheme. _default means every registry
-  # without its own folder. Empty: none, and peerd restores the files that it wrote before.
+  # without its own directory. Empty: none, and peerd restores the files that it wrote before.
   # Add your own, such as ECR, ACR or Artifact Registry (docs/registries.md): images of other registries bypass peerd.
   # All clients can reach a listed registry through peerd, even at a private address.
   hosts:
@@ -117,7 +117,7 @@ peerd:
     volume: {}
 
   cache:
-    # A folder on the node. Empty: an emptyDir, which is deleted with the pod.
+    # A directory on the node. Empty: an emptyDir, which is deleted with the pod.
     hostPath: /var/lib/peerd
     size: 10GiB
     # --cache-min-free: what the cache leaves free on the disk, as a percentage or a size. Empty: 16%.
@@ -137,7 +137,7 @@ peerd:
     # --pull-through
     pullThrough: true
     # Secret of type kubernetes.io/dockerconfigjson, as an image pull secret is, with credentials for pulls
-    # by clients that have none. Pods with a pull secret of their own need no credential here.
+    # by clients that have none. Pods with imagePullSecrets need no credential here.
     # Every pod can pull what these credentials open.
     credentialsSecret: ""
     # --upstream-allow: patterns of private hosts that all clients may reach through peerd
@@ -165,9 +165,9 @@ peerd:
     # Paths on the node. null: those of `platform`.
     socket: null
     config: null
-    # The folder for hosts.toml files, if it is not the usual one of `platform`. null: peerd finds it in containerd's configuration.
+    # The directory for hosts.toml files, if it is not the usual one of `platform`. null: peerd finds it in containerd's configuration.
     hostsDir: null
-    # The folders that follow the first one in containerd's config_path. Mirror files keep the settings that
+    # The directories that follow the first one in containerd's config_path. Mirror files keep the settings that
     # registries have there.
     laterHostsDirs: null
     # "": blobs are read through containerd.
@@ -233,7 +233,7 @@ peerd:
     name: ""
     annotations: {}
 
-  # Root without capabilities, because containerd's socket and folders belong to root.
+  # Root without capabilities, because containerd's socket and directories belong to root.
   securityContext:
     runAsUser: 0
     runAsGroup: 0

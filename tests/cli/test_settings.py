@@ -76,7 +76,7 @@ def test_yaml_booleans_and_numbers_can_be_names(config: Path) -> None:
         ("upstream_allow", "10.0.0.1/8", "is not a network: 10.0.0.1/8 has host bits set"),
         ("upstream_allow", "10.0.0.0/33", "is not a network"),
         ("http_addr", "localhost:http", "a port that is not a number"),
-        ("cache_dir", "~no-such-user/cache", "home folder"),
+        ("cache_dir", "~no-such-user/cache", "home directory"),
         ("membership", "sref", "serf, static or dns"),
         ("max_uploads", "0", "greater than or equal to 1"),
         ("chunk_size", "20GiB", "less than or equal to"),

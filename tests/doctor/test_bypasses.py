@@ -67,7 +67,7 @@ def test_snapshotter_explains_a_bypass_until_it_reads_through_the_node() -> None
     [
         (UpstreamForbidden("secret", reason="address"), "--upstream-allow"),
         (UpstreamUntrusted("secret"), "--upstream-ca"),
-        (UpstreamRefused("secret", status=401), "pull secret"),
+        (UpstreamRefused("secret", status=401), "imagePullSecrets"),
         (UpstreamUnresolved("secret", host="r.test"), "DNS"),
         (UpstreamDown("secret"), "cannot reach"),
         (Unobtainable("secret"), "--mirror-timeout"),
@@ -80,7 +80,7 @@ def test_error_explains_a_bypass_but_is_none(error: PeerdError, words: str) -> N
     assert node.lines() == ""
     node.pull()
     assert words in node.lines()
-    assert "secret" not in node.lines().replace("pull secret", "")
+    assert "secret" not in node.lines()
 
 
 def test_unanswered_challenge_explains_a_bypass() -> None:

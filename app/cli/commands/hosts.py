@@ -145,7 +145,7 @@ def _check_configuration(settings: Settings, *, must_be_valid: bool = True) -> N
         config = observe_config(settings, version)
         if config.config is None and not config.is_missing:
             finding = check_config(config, version)
-            fault = f"{finding.seen}; {finding.advice}, or name the folder of the mirror files with --hosts-dir"
+            fault = f"{finding.seen}; {finding.advice}, or name the directory of the mirror files with --hosts-dir"
             if config.is_forbidden or must_be_valid:
                 raise PeerdError(fault)
             click.echo(fault, err=True)

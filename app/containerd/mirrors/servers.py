@@ -124,7 +124,7 @@ def registry_tls(roots: Iterable[Path], registry: str, host: str, port: int) -> 
         if (folder := entry_of(RegistryName(registry), roots)) is not None:
             servers = _servers_in(folder)
     except OSError as error:
-        place = Path(error.filename).parent if error.filename else f"the folder for {registry}"
+        place = Path(error.filename).parent if error.filename else f"the directory for {registry}"
         return RegistryTls(problems=(f"containerd's TLS settings in {place} cannot be read: {error.strerror}",))
     is_local = JoinTarget(host, port).at(port).is_loopback and _is_at(registry, host, port)
     used = _settings_at(servers, registry, host, port)

@@ -394,7 +394,7 @@ class ContainerdStore:
             self._executor, find_content_dir, self._config, self._socket, running
         )
         if self._content_dir is None:
-            _log.info("%s leads to no readable content folder: blobs are read through containerd", self._config)
+            _log.info("%s leads to no readable content directory: blobs are read through containerd", self._config)
         else:
             _log.info("blobs are sent from containerd's files in %s", self._content_dir)
 
