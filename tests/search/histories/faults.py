@@ -69,7 +69,7 @@ FAULTS = {
     ),
     "access-belongs-to-a-password": _fault(
         4,
-        {"workers", "renew_password", "list team/app:1"},
+        {"list team/app:1", "delete team/app:1", "list before delete", "delete before renew_password"},
         ("consent/rule.py", "return self.is_node and not self.is_borrowed", "return False"),
     ),
     "passing-401-is-for-ever": _fault(
@@ -114,7 +114,7 @@ FAULTS = {
     ),
     "manifest-needs-the-disk": _fault(
         4,
-        {"fill c", "full", "list open/app:all", "list 1"},
+        {"list before fill", "full", "list 1"},
         ("reading/documents.py", "return self.cache.scratch(meta)", "raise"),
     ),
     "closed-model-is-ready": _fault(
