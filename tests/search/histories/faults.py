@@ -23,12 +23,13 @@ def _fault(rule: int, needs: set[str], *changes: tuple[str, str, str]) -> Fault:
 FAULTS = {
     "cached-counts-as-open": _fault(
         1,
-        {"damage", "consent", "outage"},
+        {"damage all", "damage consent", "read None", "outage before damage"},
         (
             "consent/formats.py",
             "(self.is_in_scope or is_marked)",
             "(self.is_in_scope or is_marked or self.is_from_host)",
         ),
+        ("consent/records.py", "closed_mark(scope) in self.refusals", "False"),  # Those releases had no marks.
     ),
     "refused-tag-is-ignored": _fault(
         2,
@@ -114,7 +115,7 @@ FAULTS = {
     ),
     "manifest-needs-the-disk": _fault(
         4,
-        {"list before fill", "full", "list 1"},
+        {"list org/model:main", "full", "fill c"},
         ("reading/documents.py", "return self.cache.scratch(meta)", "raise"),
     ),
     "closed-model-is-ready": _fault(
