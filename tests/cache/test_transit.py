@@ -15,7 +15,7 @@ import pytest
 from app.cache.entry import Entry
 from app.cache.open_file import DataFile, OpenFile
 from app.cache.transit import layers
-from app.cache.transit.layers import CALM_SECONDS, LISTING_SECONDS_MAX, STALL_SECONDS
+from app.cache.transit.layers import CALM_SECONDS, LISTING_SECONDS_MAX, SAME_PULL_SECONDS, STALL_SECONDS
 from app.cache.transit.window import WINDOW_BYTES_MAX, window_bytes
 from app.content.byte_range import ByteRange
 from app.content.digest import Digest
@@ -71,6 +71,11 @@ class Layer:
                     await asyncio.sleep(0.001)  # Slower than the source.
         await self.core.settled()
         await self.looked()
+
+    def another(self, name: str) -> "Layer":
+        """A layer of the same size in the same cache."""
+        content, entry = self.core.content(DATA, digest=Digest.of(name.encode()))
+        return Layer(self.core, replace(content, is_for_containerd=True), entry, self.path.with_name(name))
 
     async def looked(self) -> None:
         """Wait until the layer's task has examined containerd's file, and has made a whole round after that."""
@@ -264,6 +269,37 @@ async def test_deleted_file_is_the_only_copy_until_its_space_is_needed(tmp_path:
         layer.core.cache.make_room(60 * CHUNK)
         await layer.ended()
         assert layer.core.cache.used_bytes == 0
+
+
+@pytest.mark.parametrize(("quota", "written"), [(250, 0), (310, CHUNKS)])
+async def test_copy_evicts_no_layer_in_transit(tmp_path: Path, quota: int, written: int) -> None:
+    async with new_layer(tmp_path, quota=quota) as first:
+        second = first.another("second")
+        await first.pull()
+        await first.after(1)
+        await second.pull()
+        first.path.unlink()
+        await second.delete()
+        await first.after(CALM_SECONDS)
+        await (first.ended() if written else first.looked())
+        assert [(one.entry.present, one.written) for one in (first, second)] == [(CHUNKS, written)] * 2
+
+
+@pytest.mark.parametrize("is_older", [False, True], ids=["of the same pull", "older"])
+async def test_copy_evicts_only_older_content(tmp_path: Path, is_older: bool) -> None:
+    async with new_layer(tmp_path, quota=250) as copied:
+        await copied.pull()
+        await copied.delete()
+        await copied.after(CALM_SECONDS)
+        await copied.ended()
+        await copied.after(SAME_PULL_SECONDS if is_older else 0)
+        layer = copied.another("second")
+        await layer.pull()
+        await layer.delete()
+        await layer.after(CALM_SECONDS)
+        await (layer.ended() if is_older else layer.looked())
+        assert layer.entry.whole
+        assert (layer.written, copied.entry.whole) == ((CHUNKS, False) if is_older else (0, True))
 
 
 async def test_deleted_file_that_exceeds_the_cache_is_closed(tmp_path: Path) -> None:

@@ -16,17 +16,18 @@ counted, advertised and evicted as any others. Only their bytes may be *elsewher
                         containerd has left, or has not written for 30 s        the data file
     containerd's file   the file of a repeated pull has it                      that file
                         containerd lists the image, and so shares its file      none: the entry is replaced
-                        containerd has deleted the file, and the node is calm   the data file
-                        neither has happened within ten minutes                 the data file
+                        containerd has deleted the file, and the node is calm   the data file, given room
+                        neither has happened within ten minutes                 the data file, given room
     any                 the layer becomes kept content                          the data file
 
 So the window never limits a download: what does not fit is written twice. Prefetching only pauses while containerd is
 the slower of the two.
 
 containerd deletes its file after a cancelled pull, and after each pull if it discards layers. The open file keeps its
-bytes, so they count for the quota from the beginning. They are copied slowly, after the pod has started. If the cache
-has no room for two copies, the deleted file serves as the only one. It is closed when any of its chunks is evicted,
-because only that frees its space.
+bytes, so they count for the quota from the beginning. They are copied slowly, after the pod has started, and one layer
+at a time. Until its copy is complete, a layer takes its space twice. For that it may evict older content, but no layer
+in transit and nothing that was pulled with one. Without such *room*, containerd's file serves as the only copy. A
+deleted file is closed when any of its chunks is evicted, because only that frees its space.
 
 On disk, a chunk that is elsewhere has the record of an evicted one. After a restart it is missing, unless containerd
 resumes its pull. Nothing is ever written to containerd's file.

@@ -9,10 +9,11 @@ from collections import Counter
 from collections.abc import Callable, Container, Iterable
 from contextlib import ExitStack
 from functools import partial
-from itertools import islice
+from itertools import accumulate, islice
 from typing import Protocol
 
 from app.cache.entry import Entry
+from app.cache.evictor import EVICT_AHEAD
 from app.cache.open_file import MemoryFile, OpenFile
 from app.cache.transit import files
 from app.cache.transit.window import window_bytes
@@ -34,6 +35,9 @@ CALM_SECONDS = 10.0
 
 LISTING_SECONDS_MAX = 600.0
 """How long containerd may take to unpack and list an image. It may never do so, or the image may not be shared."""
+
+SAME_PULL_SECONDS = 600.0
+"""What was read this shortly before a layer may belong to the same image."""
 
 FULL_SHARE = 0.85
 """The rest of the window is for one more run."""
@@ -288,9 +292,8 @@ class Transit:
     async def _move_to_data_file(self, layer: _Layer) -> bool:
         """Copy the next chunks that are due. Returns whether there were any."""
         entry = layer.entry
-        is_due = self._is_copy_due(layer)
         if self._copying in (None, layer):
-            self._copying = layer if is_due else None
+            self._copying = layer if self._is_copy_due(layer) and self._has_room_for_copy(layer) else None
         if entry.folder is None or self._is_pulled(layer):
             return False
         self._drop(layer, [index for index in layer.in_window if index in entry.begun and not entry.is_pinned(index)])
@@ -307,12 +310,21 @@ class Transit:
         return has_copied
 
     def _is_copy_due(self, layer: _Layer) -> bool:
-        """Whether the cache should copy containerd's file now, and has room for both."""
+        """Whether the cache should copy containerd's file now."""
         now = self._cache.clock()
-        if layer.entry.folder is None or 2 * layer.entry.held_bytes > self._room():
+        if layer.entry.folder is None:
             return False
         is_calm = layer.file is None and now - max(layer.deleted_at, self._pulled_at) >= CALM_SECONDS
         return is_calm or now - layer.grew_at >= LISTING_SECONDS_MAX
+
+    def _has_room_for_copy(self, layer: _Layer) -> bool:
+        """Whether the rest of the copy would evict only content that is older than all pulls with layers in transit."""
+        cache = self._cache
+        rest = len(layer.entry.elsewhere) * cache.chunk_size
+        lacking = cache.usage.disk_bytes + rest + EVICT_AHEAD * self._room() - cache.limit
+        since = min(entry.last_read for entry in self._layers) - SAME_PULL_SECONDS
+        older = (entry.held_bytes for entry in cache.usage.evictable if entry.last_read < since and not entry.readers)
+        return any(freed >= lacking for freed in accumulate(older, initial=0))
 
     async def _copy(self, layer: _Layer, chunks: Iterable[int], *, waits_for_disk: bool = False) -> bool:
         """Move the first complete ones of these chunks, or drop them if the disk refuses. Returns if there were any."""
