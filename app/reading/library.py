@@ -328,7 +328,10 @@ class Library:
             yield passing
 
     async def at_rest(self, found: Found) -> None:
-        """Wait until all received chunks are cached or their fetches have failed, and kept ones are on disk."""
+        """Wait until all received chunks are cached or their fetches have failed, and kept ones are on disk.
+
+        Raises NotCached if the disk refuses those.
+        """
         if found.entry is not None:
             await self._reader.flights.at_rest(found.entry)
             await self.cache.transit.wait_if_kept(found.entry)

@@ -15,12 +15,12 @@ import pytest
 from app.cache.entry import Entry
 from app.cache.open_file import DataFile, OpenFile
 from app.cache.transit import layers
-from app.cache.transit.layers import CALM_SECONDS, LISTING_SECONDS_MAX, SAME_PULL_SECONDS, STALL_SECONDS
+from app.cache.transit.layers import CALM_SECONDS, LISTING_SECONDS_MAX, RETRY_SECONDS, SAME_PULL_SECONDS, STALL_SECONDS
 from app.cache.transit.window import WINDOW_BYTES_MAX, window_bytes
 from app.content.byte_range import ByteRange
 from app.content.digest import Digest
 from app.content.source import Content, SourceKind
-from app.errors import DigestMismatch
+from app.errors import DigestMismatch, NotCached
 from app.reading.documents import bytes_of
 from tests.content.core import (
     Behaviour,
@@ -48,6 +48,10 @@ def quick_polls(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(layers, "BUSY_POLL_SECONDS", 0.002)
     monkeypatch.setattr(layers, "IDLE_POLL_SECONDS", 0.002)
     monkeypatch.setattr("app.fetching.prefetch.LOOK_SECONDS", 0.002)
+
+
+def refuse(*_: object) -> None:
+    raise OSError(errno.ENOSPC, "No space left on device")
 
 
 @dataclass
@@ -94,6 +98,10 @@ class Layer:
     async def delete(self) -> None:
         self.path.unlink()
         await until(lambda: all(layer.file is None for layer in self.core.cache.transit._layers.values()))
+
+    async def keep(self) -> None:
+        self.core.cache.keep(frozenset([self.entry.meta.content_id]))
+        await self.core.cache.transit.wait_if_kept(self.entry)
 
     async def ended(self) -> None:
         await until(lambda: not len(self.core.cache.transit))
@@ -191,8 +199,7 @@ async def test_cache_gets_its_own_copy(tmp_path: Path, reason: str) -> None:
     async with new_layer(tmp_path) as layer:
         await layer.pull()
         if reason == "kept":
-            layer.core.cache.keep(frozenset([layer.entry.meta.content_id]))
-            await layer.core.cache.transit.wait_if_kept(layer.entry)
+            await layer.keep()
             assert layer.written == CHUNKS
         elif reason == "discarded":
             await layer.delete()
@@ -323,9 +330,6 @@ async def test_deleted_file_counts_with_its_whole_size(tmp_path: Path) -> None:
 
 
 async def test_copy_that_the_disk_refuses_is_given_up(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    def refuse(*_: object) -> None:
-        raise OSError(errno.ENOSPC, "No space left on device")
-
     async with new_layer(tmp_path) as layer:
         await layer.pull()
         await layer.delete()
@@ -335,6 +339,38 @@ async def test_copy_that_the_disk_refuses_is_given_up(tmp_path: Path, monkeypatc
             await layer.ended()
         assert layer.core.cache.used_bytes == 0
         assert await layer.read() == DATA
+
+
+@pytest.mark.parametrize("is_asked_again", [False, True], ids=["later", "when asked again"])
+async def test_kept_layer_that_the_disk_refuses_stays_and_is_copied(tmp_path: Path, is_asked_again: bool) -> None:
+    async with new_layer(tmp_path) as layer:
+        await layer.pull()
+        await layer.delete()
+        with patch.object(DataFile, "write", side_effect=refuse) as write:
+            with pytest.raises(NotCached, match="No space left"):
+                await layer.keep()
+            await layer.after(RETRY_SECONDS - 1)
+            assert (layer.entry.present, write.call_count) == (CHUNKS, 1)
+        await (layer.keep() if is_asked_again else layer.after(1))
+        await layer.ended()
+        assert (await layer.read(), layer.written, layer.received) == (DATA, CHUNKS, len(DATA))
+
+
+async def test_kept_chunk_overwrites_its_place_when_nobody_reads_that(tmp_path: Path) -> None:
+    async with new_layer(tmp_path) as layer:
+        await layer.pull()
+        with layer.entry.pinned(0, 1):
+            layer.core.cache.drop(layer.entry, range(1))
+        await layer.delete()
+        layer.path.write_bytes(DATA)
+        layer.core.cache.transit.begin(layer.entry, OpenFile(os.open(layer.path, os.O_RDONLY)))
+        await layer.looked()
+        assert (layer.entry.whole, layer.entry.has_free_place(0)) == (True, False)
+        with layer.entry.pinned(0, 1):
+            keeping = asyncio.create_task(layer.keep())
+            await until(lambda: list(layer.entry.elsewhere) == [0])
+        await keeping
+        assert (layer.entry.present, layer.written) == (CHUNKS, CHUNKS)
 
 
 async def test_nothing_is_written_after_a_handover(tmp_path: Path) -> None:

@@ -29,6 +29,8 @@ at a time. Until its copy is complete, a layer takes its space twice. For that i
 in transit and nothing that was pulled with one. Without such *room*, containerd's file serves as the only copy. A
 deleted file is closed when any of its chunks is evicted, because only that frees its space.
 
+Chunks that the disk refuses to copy are dropped. Those of kept content stay where they are, and are tried again.
+
 On disk, a chunk that is elsewhere has the record of an evicted one. After a restart it is missing, unless containerd
 resumes its pull. Nothing is ever written to containerd's file.
 

@@ -20,6 +20,7 @@ from app.cache.transit.window import window_bytes
 from app.cache.usage import Usage
 from app.concurrency.tasks import Tasks
 from app.concurrency.threads import Threads
+from app.errors import NotCached
 
 log = logging.getLogger(__name__)
 
@@ -38,6 +39,9 @@ LISTING_SECONDS_MAX = 600.0
 
 SAME_PULL_SECONDS = 600.0
 """What was read this shortly before a layer may belong to the same image."""
+
+RETRY_SECONDS = 60.0
+"""The pause after the disk has refused the copy of kept content."""
 
 FULL_SHARE = 0.85
 """The rest of the window is for one more run."""
@@ -82,6 +86,8 @@ class _Layer:
         deleted_at: when `file` was last found deleted.
         deleted_bytes: this layer's part of `Usage.deleted_bytes`.
         dropped_bytes: those of the entry at the last look.
+        refusal: why the disk last refused a copy of kept content.
+        retry_at: when that is tried again.
     """
 
     def __init__(self, entry: Entry, file: OpenFile, now: float) -> None:
@@ -93,6 +99,8 @@ class _Layer:
         self.dropped_bytes = entry.dropped_bytes
         self.deleted_at = -math.inf
         self.deleted_bytes = 0
+        self.refusal: str | None = None
+        self.retry_at = -math.inf
         self.follow(file, now)
 
     def follow(self, file: OpenFile, now: float) -> None:
@@ -212,9 +220,13 @@ class Transit:
         return self._window_used() + coming >= FULL_SHARE * self.window_chunks
 
     async def wait_if_kept(self, entry: Entry) -> None:
-        """Wait until all chunks of kept content are in its data file."""
-        is_kept = self._cache.usage.is_kept
-        while entry.elsewhere and entry in self._layers and is_kept(entry):  # noqa: ASYNC110 -- each may change
+        """Wait until all chunks of kept content are in its data file. Raises NotCached if the disk refuses them."""
+        if (layer := self._layers.get(entry)) is None:
+            return
+        layer.refusal, layer.retry_at = None, -math.inf
+        while entry.elsewhere and entry in self._layers and self._is_kept(layer):
+            if layer.refusal is not None:
+                raise NotCached(f"the cache's disk refused a copy of containerd's file: {layer.refusal}")
             await asyncio.sleep(BUSY_POLL_SECONDS)
 
     def _window_used(self) -> int:
@@ -298,7 +310,7 @@ class Transit:
             return False
         self._drop(layer, [index for index in layer.in_window if index in entry.begun and not entry.is_pinned(index)])
         if self._is_kept(layer):
-            return await self._copy(layer, entry.elsewhere)
+            return await self._copy_kept(layer)
         if await self._copy(layer, (index for index in layer.in_window if entry.elsewhere.get(index) is layer.memory)):
             return True
         if self._copying is not layer:
@@ -326,8 +338,20 @@ class Transit:
         older = (entry.held_bytes for entry in cache.usage.evictable if entry.last_read < since and not entry.readers)
         return any(freed >= lacking for freed in accumulate(older, initial=0))
 
+    async def _copy_kept(self, layer: _Layer) -> bool:
+        """Copy the next chunks of kept content. Those that cannot be written now wait: they may be the last copy."""
+        entry = layer.entry
+        if self._cache.clock() < layer.retry_at:
+            return False
+        for index in filter(entry.has, entry.elsewhere):
+            entry.allow_overwriting(index)
+        return await self._copy(layer, filter(entry.has_free_place, entry.elsewhere))
+
     async def _copy(self, layer: _Layer, chunks: Iterable[int], *, waits_for_disk: bool = False) -> bool:
-        """Move the first complete ones of these chunks, or drop them if the disk refuses. Returns if there were any."""
+        """Move the first complete ones of these chunks, and return whether there were any.
+
+        If the disk refuses them, they are dropped, unless they are kept.
+        """
         entry = layer.entry
         sources = {index: entry.elsewhere[index] for index in islice(filter(entry.has, chunks), STEP_CHUNKS)}
         if not sources:
@@ -343,7 +367,11 @@ class Transit:
                 await self._threads.disk(partial(files.copy, spans, layer.data, waits_for_disk=waits_for_disk))
             except OSError as error:
                 log.warning("%d chunks of %s could not be written to disk: %s", len(spans), entry.meta.key, error)
-                self._drop(layer, [index for index in sources if index in entry.elsewhere])
+                if self._is_kept(layer):
+                    layer.refusal, layer.retry_at = str(error), self._cache.clock() + RETRY_SECONDS
+                    entry.distrust(min(sources), max(sources) + 1)  # It may be containerd's file that is unreadable.
+                else:
+                    self._drop(layer, [index for index in sources if index in entry.elsewhere])
             else:
                 for index, file in sources.items():
                     if entry.elsewhere.get(index) is file:
