@@ -3,7 +3,8 @@
 import asyncio
 import errno
 import os
-from collections.abc import AsyncIterator
+import threading
+from collections.abc import AsyncIterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import aclosing, asynccontextmanager
 from dataclasses import dataclass, replace
@@ -14,7 +15,7 @@ import pytest
 
 from app.cache.entry import Entry
 from app.cache.open_file import DataFile, OpenFile
-from app.cache.transit import layers
+from app.cache.transit import files, layers
 from app.cache.transit.layers import CALM_SECONDS, LISTING_SECONDS_MAX, RETRY_SECONDS, SAME_PULL_SECONDS, STALL_SECONDS
 from app.cache.transit.window import WINDOW_BYTES_MAX, window_bytes
 from app.content.byte_range import ByteRange
@@ -67,7 +68,7 @@ class Layer:
         """Continue the file up to this chunk, and leave. With `changed`, the file gets those bytes instead."""
         stop = min(chunks * CHUNK, len(DATA))
         with self.path.open("ab", buffering=0) as file, self.core.reader.reading(self.content, self.entry) as reading:
-            self.core.cache.transit.begin(self.entry, OpenFile(os.open(self.path, os.O_RDONLY)))
+            self.begin()
             async with aclosing(reading.slices(ByteRange(file.tell(), len(DATA)))) as slices:
                 while file.tell() < stop:
                     data = (await anext(slices)).read()[: stop - file.tell()]
@@ -75,6 +76,9 @@ class Layer:
                     await asyncio.sleep(0.001)  # Slower than the source.
         await self.core.settled()
         await self.looked()
+
+    def begin(self) -> None:
+        self.core.cache.transit.begin(self.entry, OpenFile(os.open(self.path, os.O_RDONLY)))
 
     def another(self, name: str) -> "Layer":
         """A layer of the same size in the same cache."""
@@ -183,7 +187,7 @@ async def test_files_are_closed_when_the_entry_is_replaced(tmp_path: Path) -> No
 async def test_chunks_beyond_the_window_are_written(tmp_path: Path) -> None:
     async with new_layer(tmp_path) as layer:
         layer.path.touch()
-        layer.core.cache.transit.begin(layer.entry, OpenFile(os.open(layer.path, os.O_RDONLY)))
+        layer.begin()
         assert await layer.read() == DATA
         await layer.core.settled()
         assert layer.written == CHUNKS - WINDOW_CHUNKS
@@ -247,13 +251,40 @@ async def test_other_bytes_in_the_file_of_containerd_are_never_served(tmp_path: 
         assert (layer.written, layer.received) == (CHUNKS, len(DATA))
 
 
-async def test_truncated_file_is_not_read(tmp_path: Path) -> None:
+@pytest.mark.parametrize("is_asked_at_once", [False, True], ids=["later", "at once"])
+async def test_truncated_file_is_not_read(tmp_path: Path, is_asked_at_once: bool) -> None:
     async with new_layer(tmp_path) as layer:
         await layer.pull(HALF)
         layer.path.write_bytes(b"")
-        await until(lambda: not layer.entry.has(0))
+        if not is_asked_at_once:
+            await until(lambda: not layer.entry.has(0))
         await layer.pull()
         assert await layer.read() == layer.path.read_bytes() == DATA
+
+
+async def test_file_that_is_truncated_while_it_is_hashed_is_not_read(tmp_path: Path) -> None:
+    hashed, truncated = threading.Event(), threading.Event()
+    checksums_in = files.checksums_in
+
+    def slowly(file: OpenFile, spans: Sequence[ByteRange]) -> list[bytes | None]:
+        found = checksums_in(file, spans)
+        hashed.set()
+        truncated.wait(10)
+        return found
+
+    async with new_layer(tmp_path) as layer:
+        layer.path.touch()
+        layer.begin()
+        await layer.read()
+        await layer.core.settled()
+        with patch.object(files, "checksums_in", slowly):
+            layer.path.write_bytes(DATA[:CHUNK])
+            await until(hashed.is_set)
+            layer.path.write_bytes(b"")
+            layer.begin()
+            truncated.set()
+            await layer.looked()
+        assert await layer.read() == DATA
 
 
 async def test_wrong_layer_is_found_in_the_file_of_containerd(tmp_path: Path) -> None:
@@ -363,7 +394,7 @@ async def test_kept_chunk_overwrites_its_place_when_nobody_reads_that(tmp_path: 
             layer.core.cache.drop(layer.entry, range(1))
         await layer.delete()
         layer.path.write_bytes(DATA)
-        layer.core.cache.transit.begin(layer.entry, OpenFile(os.open(layer.path, os.O_RDONLY)))
+        layer.begin()
         await layer.looked()
         assert (layer.entry.whole, layer.entry.has_free_place(0)) == (True, False)
         with layer.entry.pinned(0, 1):
@@ -387,7 +418,7 @@ async def test_nothing_is_written_after_a_handover(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    ("cgroups", "files", "mib"),
+    ("cgroups", "limits", "mib"),
     [
         pytest.param("0::/", {"memory.max": 256 << 20}, 64, id="container"),
         pytest.param("0::/a/b", {"a/memory.max": 128 << 20, "a/b/memory.max": "max"}, 32, id="limit of an ancestor"),
@@ -396,10 +427,10 @@ async def test_nothing_is_written_after_a_handover(tmp_path: Path) -> None:
     ],
 )
 def test_window_fits_into_the_memory_limit(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, cgroups: str, files: dict[str, object], mib: int
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, cgroups: str, limits: dict[str, object], mib: int
 ) -> None:
     monkeypatch.setattr("app.cache.transit.window.MACHINE_SHARE", 1.0)
-    texts = {"proc/self/cgroup": cgroups} | {f"sys/fs/cgroup/{name}": value for name, value in files.items()}
+    texts = {"proc/self/cgroup": cgroups} | {f"sys/fs/cgroup/{name}": value for name, value in limits.items()}
     for name, value in texts.items():
         (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
         (tmp_path / name).write_text(f"{value}\n")

@@ -82,6 +82,7 @@ class _Layer:
         stored: how many chunks that has.
         resumed_at: how many it had when it was opened.
         examined: how many of them were compared with ours.
+        starts: how often containerd has begun, in a new file or in the same one.
         grew_at: when `file` was opened, or has last grown.
         deleted_at: when `file` was last found deleted.
         deleted_bytes: this layer's part of `Usage.deleted_bytes`.
@@ -101,14 +102,20 @@ class _Layer:
         self.deleted_bytes = 0
         self.refusal: str | None = None
         self.retry_at = -math.inf
+        self.starts = 0
         self.follow(file, now)
 
     def follow(self, file: OpenFile, now: float) -> None:
         """Begin with a new file of containerd."""
         self.file: OpenFile | None = file
         self.stored = self.resumed_at = self.chunks_of(os.fstat(file.fileno()).st_size)
-        self.examined = 0
         self.grew_at = now
+        self.start_again()
+
+    def start_again(self) -> None:
+        """Examine containerd's file from its beginning. What a thread is finding out about it no longer counts."""
+        self.examined = 0
+        self.starts += 1
 
     def chunks_of(self, size: int) -> int:
         """How many complete chunks a file of this size has."""
@@ -172,6 +179,7 @@ class Transit:
         now = self._cache.clock()
         if (layer := self._layers.get(entry)) is not None:
             if layer.file is not None and os.path.sameopenfile(layer.file.fileno(), file.fileno()):
+                self._look(layer)  # If it was truncated, the response must not be read from it.
                 layer.grew_at = now
             else:
                 layer.follow(file, now)
@@ -275,7 +283,7 @@ class Transit:
         stored = layer.chunks_of(status.st_size)
         if stored < layer.stored:  # containerd starts again in the same file.
             self._drop(layer, layer.chunks_in([layer.file]))
-            layer.examined = 0
+            layer.start_again()
         if stored != layer.stored:
             layer.stored = stored
             layer.grew_at = self._pulled_at = now
@@ -286,19 +294,20 @@ class Transit:
     async def _move_to_containerd(self, layer: _Layer) -> bool:
         """Examine the next chunks of containerd's file. Returns whether there may be more."""
         entry = layer.entry
-        file = layer.file
+        file, starts = layer.file, layer.starts
         if file is None or self._is_kept(layer) or not (chunks := layer.next_to_examine()):
             return False
         if candidates := list(filter(layer.may_move, chunks)):
             found = await self._threads.disk(files.checksums_in, file, list(map(entry.span, candidates)))
+            if layer.starts != starts:
+                return True
             for index, checksum in zip(candidates, found, strict=True):
                 if checksum is not None and checksum == entry.checksum(index) and layer.may_move(index):
                     entry.elsewhere[index] = file
                     if not entry.has(index):
                         self._cache.commit(entry, index, checksum)
             self._cache.make_room(0)
-        if layer.file is file:
-            layer.examined = chunks.stop
+        layer.examined = chunks.stop
         return len(chunks) == STEP_CHUNKS
 
     async def _move_to_data_file(self, layer: _Layer) -> bool:
