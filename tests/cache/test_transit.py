@@ -14,7 +14,7 @@ from unittest.mock import patch
 import pytest
 
 from app.cache.entry import Entry
-from app.cache.open_file import DataFile, OpenFile
+from app.cache.open_file import DataFile, MemoryFile, OpenFile
 from app.cache.transit import files, layers
 from app.cache.transit.layers import CALM_SECONDS, LISTING_SECONDS_MAX, RETRY_SECONDS, SAME_PULL_SECONDS, STALL_SECONDS
 from app.cache.transit.window import WINDOW_BYTES_MAX, window_bytes
@@ -182,6 +182,16 @@ async def test_files_are_closed_when_the_entry_is_replaced(tmp_path: Path) -> No
             await layer.ended()
             assert layer.received == len(DATA)
             layer.entry.close()
+
+
+async def test_layer_is_written_to_a_cache_on_another_file_system(tmp_path: Path) -> None:
+    async with new_layer(tmp_path) as layer:
+        ingest = MemoryFile("ingest")
+        layer.path = Path(f"/proc/self/fd/{ingest.fileno()}")
+        layer.begin()
+        assert not len(layer.core.cache.transit)
+        await layer.pull()
+        assert (layer.path.read_bytes(), layer.written) == (DATA, CHUNKS)
 
 
 async def test_chunks_beyond_the_window_are_written(tmp_path: Path) -> None:

@@ -29,6 +29,9 @@ at a time. Until its copy is complete, a layer takes its space twice. For that i
 in transit and nothing that was pulled with one. Without such *room*, containerd's file serves as the only copy. A
 deleted file is closed when any of its chunks is evicted, because only that frees its space.
 
+There is no transit if containerd's file is on another file system than the cache. Once deleted, it would take space
+that the cache neither watches nor gives back.
+
 Chunks that the disk refuses to copy are dropped. Those of kept content stay where they are, and are tried again.
 
 On disk, a chunk that is elsewhere has the record of an evicted one. After a restart it is missing, unless containerd

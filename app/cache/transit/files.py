@@ -9,6 +9,11 @@ from app.cache.open_file import OpenFile
 from app.content.byte_range import ByteRange
 
 
+def are_on_one_disk(first: OpenFile, second: OpenFile) -> bool:
+    """Whether two files are on the same file system, through whichever mounts they were opened. Raises OSError."""
+    return os.fstat(first.fileno()).st_dev == os.fstat(second.fileno()).st_dev
+
+
 def checksums_in(file: OpenFile, spans: Sequence[ByteRange]) -> list[bytes | None]:
     """The checksum of each span, or None for all if the file cannot be read."""
     try:

@@ -185,6 +185,8 @@ class Transit:
                 layer.follow(file, now)
         elif self.is_useful(entry):
             try:
+                if not files.are_on_one_disk(file, entry.file()):
+                    return
                 layer = self._layers[entry] = _Layer(entry, file, now)
             except OSError as error:
                 log.debug("%s is written to the cache while containerd pulls it: %s", entry.meta.key, error)
