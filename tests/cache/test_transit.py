@@ -4,6 +4,7 @@ import asyncio
 import errno
 import os
 import threading
+import weakref
 from collections.abc import AsyncIterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import aclosing, asynccontextmanager
@@ -356,6 +357,23 @@ async def test_deleted_file_that_exceeds_the_cache_is_closed(tmp_path: Path) -> 
         assert (layer.path.read_bytes(), layer.written, layer.received) == (DATA, 0, len(DATA))
         await layer.delete()
         await layer.ended()
+
+
+@pytest.mark.parametrize("reason", ["copied", "evicted", "forgotten"])
+async def test_deleted_file_is_not_closed_on_the_event_loop(tmp_path: Path, reason: str) -> None:
+    closed_by: list[threading.Thread] = []
+    async with new_layer(tmp_path) as layer:
+        await layer.pull()
+        await layer.delete()
+        weakref.finalize(layer.entry.elsewhere[0], lambda: closed_by.append(threading.current_thread()))
+        if reason == "copied":
+            layer.core.clock.now += CALM_SECONDS
+        elif reason == "evicted":
+            layer.core.cache.make_room(layer.core.cache.limit - CHUNK * HALF)
+        else:
+            layer.core.cache.forget(layer.entry)
+        await until(lambda: closed_by)
+        assert closed_by != [threading.current_thread()]
 
 
 async def test_deleted_file_counts_with_its_whole_size(tmp_path: Path) -> None:

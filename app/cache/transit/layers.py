@@ -78,7 +78,8 @@ class _Layer:
         data: the entry's data file. While it is open, the entry is not taken for one whose file is missing.
         in_window: the chunks that take space in `memory`. A reader may still need that after they have moved on.
         being_freed: those of them whose space a thread is freeing.
-        file: containerd's latest file. None once that is deleted: then only its chunks keep it open.
+        file: containerd's latest file. None once that is deleted.
+        opened: all files of containerd that the layer has not closed yet.
         stored: how many chunks that has.
         resumed_at: how many it had when it was opened.
         examined: how many of them were compared with ours.
@@ -103,11 +104,13 @@ class _Layer:
         self.refusal: str | None = None
         self.retry_at = -math.inf
         self.starts = 0
+        self.opened: set[OpenFile] = set()
         self.follow(file, now)
 
     def follow(self, file: OpenFile, now: float) -> None:
         """Begin with a new file of containerd."""
         self.file: OpenFile | None = file
+        self.opened.add(file)
         self.stored = self.resumed_at = self.chunks_of(os.fstat(file.fileno()).st_size)
         self.grew_at = now
         self.start_again()
@@ -137,6 +140,13 @@ class _Layer:
         del counts[self.memory]
         sizes = {file: status.st_size for file in counts if not (status := os.fstat(file.fileno())).st_nlink}
         return list(sizes), max(0, sum(sizes.values()) - counts.total() * self.entry.meta.chunk_size)
+
+    def take_unused(self) -> set[OpenFile]:
+        """Remove and return the former files of containerd that have no chunks."""
+        if former := self.opened - {self.file}:
+            former.difference_update(self.entry.elsewhere.values())
+            self.opened -= former
+        return former
 
     def next_to_examine(self) -> range:
         """The next chunks of containerd's file. containerd can have a chunk a moment before its fetch has ended."""
@@ -256,7 +266,9 @@ class Transit:
                 self._look(layer)
                 has_moved = await self._move_to_containerd(layer) or await self._move_to_data_file(layer)
                 await self._free_window(layer)
-                self._count_deleted(layer)
+                surplus = self._review_deleted(layer)
+                await self._close(layer.take_unused())  # Their space counts until it is free.
+                self._count_deleted(layer, surplus)
                 if not has_moved:
                     is_busy = layer.in_window or self._is_pulled(layer)
                     await asyncio.sleep(BUSY_POLL_SECONDS if is_busy else IDLE_POLL_SECONDS)
@@ -266,6 +278,8 @@ class Transit:
             self._cache.usage.deleted_bytes -= layer.deleted_bytes
             if self._copying is layer:
                 self._copying = None
+        layer.file = None
+        await self._close(layer.opened)
 
     def _is_over(self, layer: _Layer) -> bool:
         entry = layer.entry
@@ -398,15 +412,23 @@ class Transit:
             layer.in_window -= layer.being_freed
             layer.being_freed.clear()
 
-    def _count_deleted(self, layer: _Layer) -> None:
-        """Count what deleted files take beyond their chunks. Give them up if the cache needs their space."""
+    def _review_deleted(self, layer: _Layer) -> int:
+        """Give up deleted files if the cache needs their space. Returns what the others take beyond their chunks."""
         entry = layer.entry
         was_evicted = entry.dropped_bytes != layer.dropped_bytes
         layer.dropped_bytes = entry.dropped_bytes
         deleted, surplus = layer.deleted_files()
         if deleted and not self._is_kept(layer) and (was_evicted or entry.held_bytes + surplus > self._room()):
             self._drop(layer, layer.chunks_in(deleted))
-            surplus = 0
+            return 0
+        return surplus
+
+    async def _close(self, unused: set[OpenFile]) -> None:
+        """Let a thread drop the last references. Closing a deleted file frees its space, which can take seconds."""
+        if unused:
+            await self._threads.disk(unused.clear)
+
+    def _count_deleted(self, layer: _Layer, surplus: int) -> None:
         self._cache.usage.deleted_bytes += surplus - layer.deleted_bytes
         layer.deleted_bytes = surplus
         if surplus:
