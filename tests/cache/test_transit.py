@@ -15,6 +15,7 @@ from unittest.mock import patch
 import pytest
 
 from app.cache.entry import Entry
+from app.cache.hashing import hash_of
 from app.cache.open_file import DataFile, MemoryFile, OpenFile
 from app.cache.transit import files, layers
 from app.cache.transit.layers import CALM_SECONDS, LISTING_SECONDS_MAX, RETRY_SECONDS, SAME_PULL_SECONDS, STALL_SECONDS
@@ -109,7 +110,8 @@ class Layer:
         await self.core.cache.transit.wait_if_kept(self.entry)
 
     async def ended(self) -> None:
-        await until(lambda: not len(self.core.cache.transit))
+        await until(lambda: not any(task.get_name().startswith("transit of") for task in asyncio.all_tasks()))
+        assert not len(self.core.cache.transit)
         assert not self.entry.elsewhere
         assert self.core.cache.usage.deleted_bytes == 0
 
@@ -430,6 +432,28 @@ async def test_kept_chunk_overwrites_its_place_when_nobody_reads_that(tmp_path: 
             await until(lambda: list(layer.entry.elsewhere) == [0])
         await keeping
         assert (layer.entry.present, layer.written) == (CHUNKS, CHUNKS)
+
+
+async def test_transit_that_fails_leaves_nothing_open(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+    async with new_layer(tmp_path) as layer:
+        await layer.pull(HALF)
+        await layer.delete()
+        entry, cache = layer.entry, layer.core.cache
+        deleted = weakref.ref(entry.elsewhere[0])
+        layer.path.touch()
+        layer.begin()
+        last = CHUNKS - 1
+        cache.drop(entry, range(last, CHUNKS))
+        cache.transit.place(entry, last)
+        with entry.pinned(last, CHUNKS), patch.object(cache.transit, "_look", refuse):  # As a fetch that is under way.
+            await until(lambda: not len(cache.transit))
+            assert list(entry.elsewhere) == [last]
+            entry.elsewhere[last].write(DATA[last * CHUNK :], last * CHUNK)
+            cache.commit(entry, last, hash_of(entry.elsewhere[last].fileno(), entry.span(last)))
+        await until(lambda: not (entry.elsewhere or deleted()))
+        await layer.ended()
+        assert "loses the chunks" in caplog.text
+        assert await layer.read() == DATA
 
 
 async def test_nothing_is_written_after_a_handover(tmp_path: Path) -> None:

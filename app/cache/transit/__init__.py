@@ -33,6 +33,7 @@ There is no transit if containerd's file is on another file system than the cach
 that the cache neither watches nor gives back.
 
 Chunks that the disk refuses to copy are dropped. Those of kept content stay where they are, and are tried again.
+If a layer's task fails, all its chunks that are elsewhere are dropped, since nothing would account for their files.
 
 On disk, a chunk that is elsewhere has the record of an evicted one. After a restart it is missing, unless containerd
 resumes its pull. Nothing is ever written to containerd's file.

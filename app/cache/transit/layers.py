@@ -272,12 +272,24 @@ class Transit:
                 if not has_moved:
                     is_busy = layer.in_window or self._is_pulled(layer)
                     await asyncio.sleep(BUSY_POLL_SECONDS if is_busy else IDLE_POLL_SECONDS)
-            self._drop(layer, list(layer.entry.elsewhere))
+        except Exception:
+            log.exception("%s loses the chunks that are not in the cache's own file", layer.entry.meta.key)
         finally:
             del self._layers[layer.entry]
             self._cache.usage.deleted_bytes -= layer.deleted_bytes
             if self._copying is layer:
                 self._copying = None
+        await self._leave(layer)
+
+    async def _leave(self, layer: _Layer) -> None:
+        """Drop the chunks that are left in a layer's files, also those whose fetch is under way, and close these."""
+        entry = layer.entry
+        while True:
+            left = [index for index, file in entry.elsewhere.items() if file is layer.memory or file in layer.opened]
+            self._drop(layer, left)
+            if not any(index in entry.elsewhere and entry.is_pinned(index) for index in left):
+                break
+            await asyncio.sleep(BUSY_POLL_SECONDS)
         layer.file = None
         await self._close(layer.opened)
 
