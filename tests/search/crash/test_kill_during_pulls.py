@@ -12,10 +12,11 @@ from tests.support.nodes import running_alone
 from tests.support.origin import Origin
 from tests.support.seeds import SEED, sized
 from tests.support.waiting import wait_until
+from tests.upstream.conversation import Asked
 
 pytestmark = pytest.mark.search
 
-KILLS = sized(1, soak=60)
+KILLS = sized(2, soak=60)
 CHUNKS, CHUNK_BYTES = 24, 64 << 10
 CONTAINERD = {"User-Agent": "containerd/2.1.0"}
 
@@ -24,6 +25,12 @@ def known_chunks(cache: Path) -> int:
     """How many checksums the cache has on disk."""
     states = (read_records(folder / "chunks", CHUNKS)[0] for folder in Layout(cache).contents())
     return sum(CHUNKS - one.count(ABSENT) for one in states)
+
+
+def first_fetched(requests: list[Asked]) -> int:
+    """The lowest position that these requests have fetched, apart from asking for the size."""
+    ranges = {one.headers["range"].removeprefix("bytes=") for one in requests} - {"0-0"}
+    return min(int(one.partition("-")[0]) for one in ranges)
 
 
 @pytest.mark.timeout(2400)
@@ -35,7 +42,8 @@ def test_pull_after_a_kill(tmp_path: Path) -> None:
         cache = node.program.log.parent / node.name
         for kill in range(KILLS):
             data = content(f"layer {kill}", CHUNKS * CHUNK_BYTES)
-            target = f"{origin.blob(data)}?ns=r.test"
+            path = origin.blob(data)
+            target = f"{path}?ns=r.test"
             (ingest / "ref").write_text(f"k8s.io/1/layer-{digest_of(data)}")
             (ingest / "data").touch()
             stored = rng.randrange(CHUNK_BYTES, len(data))
@@ -44,12 +52,17 @@ def test_pull_after_a_kill(tmp_path: Path) -> None:
                 (ingest / "data").write_bytes(wire.read(stored)[0])
                 wait_until(lambda kill=kill: known_chunks(cache) == (kill + 1) * CHUNKS)
                 node.program.end(signal.SIGKILL)
+            assert not any(data[:CHUNK_BYTES] in file.read_bytes() for file in cache.rglob("data")), "it was in transit"
+            asked_before = len(origin.asked_for(path))
             if kill % 2:  # containerd has given up, and so lost its bytes too.
                 (ingest / "data").write_bytes(b"")
                 stored = 0
             node.program.start_again()
+            whole = node.metric("peerd_cache_bytes") + len(data)
             rest = node.ask(target, headers={**CONTAINERD, "Range": f"bytes={stored}-"})
             assert (ingest / "data").read_bytes() + rest.body == data
+            node.program.wait_until(lambda whole=whole: node.metric("peerd_cache_bytes") == whole, "with the layer")
             assert node.ask(target).body == data
+            assert first_fetched(origin.asked_for(path)[asked_before:]) == stored - stored % CHUNK_BYTES
             assert node.metric("peerd_corrupt_chunks_total", source="cache") == 0
             (ingest / "data").unlink()
