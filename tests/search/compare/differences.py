@@ -126,7 +126,7 @@ def _could_be_shared(one: Difference) -> bool:
     if one.situation.is_file:
         is_moved = any(change.kind == "moved" for change in one.changes)
         return not is_moved and any(pull.what == "file" for pull in one.earlier)
-    was_cancelled = one.number > 0 and one.all_with[0].error == "cancelled"
+    was_cancelled = one.number > 0 and 0 in one.all_with and one.all_with[0].error == "cancelled"
     if was_cancelled and one.with_peerd.got == "origin 1":
         return True
     return any(pull.peerd == "runs" or not MACHINES[pull.machine].discards for pull in one.earlier)
