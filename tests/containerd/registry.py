@@ -20,13 +20,15 @@ _TLS_HANDSHAKE = b"\x16"
 class TinyRegistry:
     """Serves `image` below `root`; without one, answers 404 to all requests.
 
-    With a `challenge`, it answers requests below `root` with 401 and this `WWW-Authenticate`.
+    With a `challenge`, it answers requests below `root` with 401 and this `WWW-Authenticate`. The next request for each
+    digest in `busy_for` gets a 503.
     """
 
     image: OciImage | None
     order: list[str]
     root: str
     challenge: str = ""
+    busy_for: set[Digest] = field(default_factory=set)
     port: int = 0
     url: str = ""
     asked: list[str] = field(default_factory=list)
@@ -58,6 +60,10 @@ class _Handler(Handler):
         digest = image and (Digest.parse(reference) if reference.startswith("sha256:") else image.target)
         if image is None or digest not in image.blobs or not parts.path.startswith(registry.root):
             self.send_error(404)
+            return
+        if digest in registry.busy_for:
+            registry.busy_for.remove(digest)
+            self.send_error(503)
             return
         data = image.blobs[digest]
         headers = {"Content-Type": image.media_types[digest], "Docker-Content-Digest": str(digest)}

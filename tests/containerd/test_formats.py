@@ -70,6 +70,19 @@ def test_files_are_restored_by_their_marks_even_after_a_crash(tmp_path: Path) ->
     assert files_in(tmp_path) == ORIGINAL
 
 
+def test_file_whose_server_only_takes_pushes_is_replaced_and_restored(tmp_path: Path) -> None:
+    """0.5.0 wrote such files."""
+    earlier = BLOCK.replace("\n", '\ncapabilities = ["push"]\nserver = "https://new.test"\n', 1)
+    files = {"new.test/hosts.toml": earlier.encode(), "new.test/hosts.toml.no-folder-before-peerd": b""}
+    for name in ("replaced", "restored"):
+        write_files(tmp_path / name, files)
+    for name in ("replaced", "new"):
+        HostsDir(tmp_path / name).install(RegistryName("new.test"), "http://127.0.0.1:5000")
+    HostsDir(tmp_path / "restored").restore(RegistryName("new.test"))
+    assert files_in(tmp_path / "replaced" / "new.test") == files_in(tmp_path / "new" / "new.test")
+    assert files_in(tmp_path / "restored") == {}
+
+
 def test_mark_of_a_folder_that_peerd_has_made(tmp_path: Path) -> None:
     folder = HostsDir(tmp_path / "certs.d")
     folder.install(REGISTRIES[0], "http://127.0.0.1:5000")

@@ -40,7 +40,7 @@ CACHE, ALL_TLS = (
 def test_new_file() -> None:
     assert install("", MIRROR) == (
         '# peerd begins: written by "peerd hosts install", taken out by "peerd hosts restore"; changes in here are lost.\n'
-        'capabilities = ["push"]\n'
+        'capabilities = ["pull", "push"]\n'
         'server = "https://ghcr.io"\n'
         "\n"
         '[host."http://127.0.0.1:5000"]\n'
@@ -77,9 +77,9 @@ def test_registry_is_asked_with_the_settings_of_the_server_before_old_tags() -> 
     assert added["https://corp.example"] == settings
 
 
-def test_registry_is_asked_once_so_that_failed_logins_are_not_repeated() -> None:
+def test_registry_is_asked_once_for_a_tag_so_that_failed_logins_are_not_repeated() -> None:
     added = tomllib.loads(install("", MIRROR))
-    assert (added["capabilities"], added["host"]["https://ghcr.io"]) == (["push"], {})
+    assert (added["capabilities"], added["host"]["https://ghcr.io"]) == (["pull", "push"], {})
     restricted = tomllib.loads(install('capabilities = ["pull", "resolve"]\n', MIRROR))
     assert restricted["host"]["https://ghcr.io"] == {"capabilities": ["pull", "resolve"]}
 
@@ -182,7 +182,7 @@ def test_peerd_is_first_and_other_settings_are_unchanged(text: str, mirror: Mirr
     if "server" not in before:
         assert after.pop("server", None) == mirror.server
     if "capabilities" not in before:
-        assert after.pop("capabilities", ["push"]) == ["push"]
+        assert after.pop("capabilities", ["pull", "push"]) == ["pull", "push"]
     for key, value in (("ca", list(mirror.ca)), ("client", [list(pair) for pair in mirror.client])):
         if key not in before and value:
             assert after.pop(key) == value

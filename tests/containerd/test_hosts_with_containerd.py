@@ -109,12 +109,14 @@ def test_existing_host_is_used_after_peerd(containerd: Containerd, tmp_path: Pat
     assert proxy.asked
 
 
-def test_pull_without_running_node(containerd: Containerd, tmp_path: Path) -> None:
-    with socket.socket() as reserved, tiny_registry(build_image()) as registry:
+def test_pull_without_running_node_retries_layers_after_a_503(containerd: Containerd, tmp_path: Path) -> None:
+    image = build_image()
+    with socket.socket() as reserved, tiny_registry(image) as registry:
         reserved.bind(("127.0.0.1", 0))
+        registry.busy_for = set(image.layers)
         install(tmp_path, "example.local", f"http://127.0.0.1:{reserved.getsockname()[1]}", registry.url)
         pull(containerd, tmp_path, "example.local/test/app:v1")
-    assert registry.asked
+    assert {registry.asked.count(f"GET /v2/test/app/blobs/{layer}") for layer in image.layers} == {2}
 
 
 @pytest.mark.parametrize(

@@ -9,7 +9,7 @@ answers with an old tag. At the end of the file follow the registry, and peerd a
 
     ca = "/etc/ssl/corp.pem"            original
     # peerd begins: …
-    capabilities = ["push"]             for pulls, the copy of `server` below takes its place
+    capabilities = ["pull", "push"]     for tags, the copy of `server` below takes its place
     server = "https://ghcr.io"          only if the original has none
 
     [host."http://127.0.0.1:5000"]
@@ -284,9 +284,10 @@ def _additions(mirror: Mirror, settings: dict[str, Any]) -> tuple[dict[str, Any]
             # A `server` with `v2` in its path is the same as its other root.
             last = {url: host for url, host in registry.items() if url not in other_root}
             if last and "server" in keys and "capabilities" not in lower_keys(keys):
-                # The copy takes the place of `server`. Asking both would repeat each failed login.
+                # For tags, the copy takes the place of `server`: asking both would repeat each failed login.
+                # For layers, `server` stays: containerd retries a 5xx only at its last host, and the node may be down.
                 del last[keys["server"]]["capabilities"]
-                root = {"capabilities": ["push"], **root}
+                root = {"capabilities": ["pull", "push"], **root}
             last[again] = own({"Cache-Control": "max-stale"})
             return root, {mirror.url: own(never), **other_root}, last
         if "server" not in keys:

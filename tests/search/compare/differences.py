@@ -195,7 +195,8 @@ def _failed_logins(one: Difference) -> bool:
     """containerd has five tries for a request. More of them are logins if the node has got the 429s."""
     direct = one.without.traffic
     tries = direct.failed_logins and direct.failed_logins + sum(line.endswith(" 429") for line in direct.log)
-    return one.aspect == "logins" and one.with_peerd.traffic.failed_logins <= 2 * tries
+    hosts = 3 if one.pull.what == "digest" else 2  # The node, the registry, and for a digest also `server`.
+    return one.aspect == "logins" and one.with_peerd.traffic.failed_logins <= hosts * tries
 
 
 def _configured_password(one: Difference) -> bool:

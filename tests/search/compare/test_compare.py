@@ -28,6 +28,7 @@ EXAMPLES = {
     "all hosts fail": 45,
     "manifest with a wrong size": 52,
     "mirror with a patched image": 144,
+    "wrong password for a digest": 1463,
 }
 SEEDS = chosen_seeds() or sorted({*EXAMPLES.values(), *SOAK_SEEDS})
 PROGRAM = os.environ.get("PEERD_COMPARE_PROGRAM")
