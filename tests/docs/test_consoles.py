@@ -41,7 +41,8 @@ def run(command: str, folder: Path, *, around: Sequence[str] = (), **environ: st
 
     An error fails the test. `around` is a command that runs the shell.
     """
-    mine = {name: value for name, value in reader_environ().items() if not name.startswith(("MAKE", "MFLAGS"))}
+    of_make = ("MAKE", "MFLAGS", "TESTS", "SOAK")  # make passes on the variables with which these tests were chosen.
+    mine = {name: value for name, value in reader_environ().items() if not name.startswith(of_make)}
     shell = [*around, "bash", "-eu", "-c", f"exec 2>&1\n{command}"]
     result = completed(shell, cwd=folder, env=mine | environ, input="", timeout=SECONDS_MAX)
     assert result.returncode == 0, f"{command}: exit {result.returncode}\n{result.stdout[-5000:]}{result.stderr}"
