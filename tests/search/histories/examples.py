@@ -110,6 +110,13 @@ EXAMPLES = {
         _step("pull", "a", None, OTHER, then=0.3),
         pools="xyy",
     ),
+    "image-is-closed-just-before-an-outage": _history(
+        _listed(OPEN, "x"),
+        _step("make_private", repository_of(OPEN), then=1),
+        _step("look_up", "b", OPEN),
+        pools="xy",
+        with_credential="a",
+    ),
     "holder-has-missed-a-deletion": _history(
         _listed(CLOSED, "x"),
         _step("read", "c", None, CLOSED, then=2),

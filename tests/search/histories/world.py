@@ -202,6 +202,8 @@ class World:
     async def _try(self, promise: Promise) -> None:
         machine, tag, got = promise.machine, promise.tag, {}
         self._counts[kind_of(tag) + (" with a secret" if promise.rule == 7 else "")] += 1
+        if seconds := self.ready.seconds_until_due(promise):
+            await asyncio.sleep(seconds)
         for user in promise.users:
             for password in range(self.upstream.password if user == ROBOT else 0, -1, -1):
                 if is_image(tag):

@@ -6,10 +6,14 @@ from dataclasses import dataclass
 from typing import Any
 
 from tests.search.histories.machine import EACH_POOL, INTERVAL_SECONDS, LIST_SECONDS, Machine
+from tests.search.histories.rules.kept import ANSWER_SECONDS
 from tests.search.histories.rules.limits import Limit, first_of
 from tests.search.histories.rules.violations import Violation, Visit
 from tests.search.histories.upstream import ROBOT, is_lasting
-from tests.search.histories.versions import Version, is_image
+from tests.search.histories.versions import Version, is_image, repository_of
+
+REPEAT_SECONDS = 2.0
+"""How long a node repeats a registry's 401 for an anonymous request, instead of asking again."""
 
 
 @dataclass(frozen=True)
@@ -114,6 +118,15 @@ class Ready:
                 Promise(4, machine, (None, *users), tag, limit or self._limit_of_any(machine, users, version))
             )
         return promises
+
+    def seconds_until_due(self, promise: Promise) -> float:
+        """Until a node asks upstream again, and so meets the outage. With any credential, it does so at once."""
+        machine, tag = promise.machine, promise.tag
+        if promise.users != (None,) or machine.has_credential or not is_image(tag):
+            return 0.0
+        answers = self._upstream.answers_to(None, repository_of(tag), since=machine.answers_before)
+        refused_at = [one.at for one in answers if (one.node, one.status) == (machine.name, 401)]
+        return max(0.0, max(refused_at, default=-math.inf) + ANSWER_SECONDS + REPEAT_SECONDS - time.monotonic())
 
     def _can_present(self, user: str) -> bool:
         """Whether containerd would show a node the same secret in each pull."""
