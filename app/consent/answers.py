@@ -144,10 +144,23 @@ class Answers:
         """Upstream has sent something else than the content. That refuses a credential, unless holders get it too."""
         if identity == ANONYMOUS:
             return
-        if self.policy.uses_records and await self.ledger.is_maintenance(subject, identity):
+        if self.policy.uses_records and (
+            await self.ledger.is_maintenance(subject, identity) or await self._has_passed(subject, authority, identity)
+        ):
             return
         await self._take_back(subject, authority, identity, error)
         self.memory.put(subject, identity, anew(error), requested_at=self.clock())
+
+    async def _has_passed(self, subject: Subject[T], authority: Authority[T], identity: Identity) -> bool:
+        """Whether a credential gets the content now. A maintenance may have ended before the holders could see it."""
+        if not self.kept.holders(subject.repository):
+            return False
+        try:
+            version = await authority.ask(identity)
+            await check_size(subject, authority, version)
+        except PeerdError:
+            return False
+        return version.key is not None
 
     async def _close(self, subject: Subject[T], authority: Authority[T], refusal: UpstreamRefused) -> None:
         """Record the refusal of an anonymous request. Clients can make up any number, except of what was public."""

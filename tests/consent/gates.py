@@ -216,7 +216,7 @@ class Gates:
         return next((one.holders.answer(scope, own) for one in self.nodes if one.name == name), None)
 
     async def gets_page(self, name: str, scope: Name) -> bool | None:
-        return next(one for one in self.nodes if one.name == name).kept.is_page
+        return await next(one for one in self.nodes if one.name == name).kept.gets_page(scope)
 
     def begin_outage(self) -> None:
         """After all remembered consent has expired."""

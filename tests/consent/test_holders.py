@@ -290,6 +290,20 @@ async def test_page_is_a_refusal_unless_holders_get_one_too(cluster: Cluster) ->
 
 
 @in_cluster
+async def test_page_is_no_refusal_if_maintenance_ends_before_holders_check(cluster: Cluster) -> None:
+    holder = await cluster.holder()
+    assert await cluster.visit(ALICE)
+    cluster.registry.failure = SourceLied("text/html")
+
+    async def end_maintenance(_scope: object) -> bool:
+        cluster.registry.failure = None
+        return False
+
+    holder.kept.gets_page = end_maintenance
+    assert await cluster.visit(ALICE)
+
+
+@in_cluster
 async def test_page_for_the_holders_password_is_an_outage_even_if_they_cannot_check(cluster: Cluster) -> None:
     holder = await cluster.holder(MONDAY)
     assert await pulls(holder)
