@@ -93,6 +93,13 @@ async def test_pull_that_ended_before_the_start_does_not_count() -> None:
     assert await Store([START + 1], at=START - 1).stored() == []
 
 
+async def test_image_that_is_no_manifest_does_not_end_a_pull() -> None:
+    """If a registry fails to send a manifest, containerd asks for it as a blob, and takes the response's type."""
+    store = Store([])
+    store.images = [Image("r.test/app:1", replace(store.root, media_type="application/octet-stream"), PULLED)]
+    assert await store.found() == []
+
+
 async def test_imports_do_not_count() -> None:
     imported, preloaded = Store([PULLED + 1]), Store([PULLED + 1])
     imported.held[imported.root.digest] = HeldBlob(9, created_at=PULLED)

@@ -106,6 +106,8 @@ class PullFinder:
             root = image.target.digest
             if root not in held or image.updated_at < held[root].created_at:
                 continue
+            if not image.target.is_document:  # containerd may store it, but then fails to unpack it.
+                continue
             if image.updated_at > known.get(root, 0.0) and ImageName.parse(image.name):
                 changed.setdefault(root, []).append(image)
         found = [
