@@ -343,7 +343,7 @@ class ContainerdOptions(Options):
     )
     hosts_dir: Directory | None = _option(
         None,
-        "Directory of containerd's hosts.toml files. Leave it out unless --containerd-config cannot be read. Settings in later directories of "
+        "Directory of containerd's hosts.toml files. Omit it unless --containerd-config cannot be read. Settings in later directories of "
         "config_path are copied into them.",
         shown="first directory of config_path in --containerd-config, else /etc/containerd/certs.d",
     )
