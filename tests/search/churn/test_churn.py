@@ -51,7 +51,8 @@ LISTED_WAVES = 3
 KEPT_IMAGES = sized(2, soak=4)
 KEPT_COPIES = 2
 LAYERS = 4
-LAYER_BYTES = sized(1, soak=3) << 20
+LAYER_BYTES = 3 << 20
+"""While nodes disagree about the members, a chunk may be fetched twice. It must not be a quarter of the image."""
 
 NEW_COPIES_MAX = 1.15
 OLD_COPIES_MAX = 0.05
