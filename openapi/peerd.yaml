@@ -2607,7 +2607,7 @@ components:
           type: [string, "null"]
           enum: [everybody, nodes, accepted, null]
           description: >-
-            Who gets a kept entry while upstream does not answer: `everybody`; the clients of `nodes` that have a credential for it; or only
+            The clients that can get a kept entry while upstream does not answer: `everybody`; the clients of `nodes` that have a credential for it; or only
             clients with a credential that upstream has `accepted` before. Each includes the next. If holders differ, it is the narrowest. It is
             null if no node is ready, for a prepared image, and if the holders run 0.5.0 or older.
         done_bytes: { type: integer, minimum: 0, description: Progress towards `size_bytes` times `wanted_nodes`. }
