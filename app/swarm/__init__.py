@@ -62,6 +62,9 @@ for members and their filters have arrived: for 3 s at most, and up to 10 s if t
 that finds no other does not wait. The others may learn of it later than it asks them. They then look for new members at
 once, and hold its request for up to a second.
 
+It also becomes the home of some chunks, but not for all nodes at the same moment, and knows no earlier lease. So for
+its first 10 s, the holder of its lease also needs that of the *former home*, where it meets the nodes that are behind.
+
 The modules
 -----------
 

@@ -28,6 +28,10 @@ from peerd_gossip import Member, MemberState, key_hash
 ROSTER_SECONDS = 0.5
 """Maximum age of the member list from which homes are computed."""
 
+NEW_SECONDS = 10.0
+"""For this long after its start, a node is new: others may not know it yet, or may have just used another home.
+Incarnations are the clock in milliseconds (`joining`). A wrong clock costs a request or a copy of some chunks."""
+
 LEASES_SECONDS, LEASES_AT_ONCE = 0.5, 8
 """A run from upstream has only the chunks whose homes grant their leases within this time. This many are asked at
 once."""
@@ -164,7 +168,11 @@ class Swarm:
         size = self._chunk_size
         roster = self.roster()
         stop = chunks.stop
-        for home in roster.homes(view.hash_of(chunks.start), without=view.failing()):
+        hashed, failing = view.hash_of(chunks.start), view.failing()
+        homes = roster.homes(hashed, without=failing)
+        if (former := roster.former_home(hashed, without=failing)) is not None and former not in homes:
+            homes.append(former)
+        for home in homes:
             if home.name == roster.me.name:
                 taken = (
                     chunk for chunk in range(chunks.start, stop) if view.lease_holder(chunk) not in {None, *without}
@@ -230,7 +238,7 @@ class Swarm:
             (me, _), *others = self._peers.gossip.members()
             alive = [member for member, state in others if state is MemberState.ALIVE and member.peer_addr]
             before = self._roster
-            self._roster = Roster.of(me, alive, before)
+            self._roster = Roster.of(me, alive, before, new_after=int(1000 * (time.time() - NEW_SECONDS)))
             if before is not None and self._roster is not before:
                 # A node that is back may be a new incarnation, which has lost its cache and has not failed yet.
                 for member in set(alive).difference(before.members.members):

@@ -35,7 +35,7 @@ def test_follower_sends_no_bit_field_that_would_make_it_part_of_a_crowd(setup: S
 def test_follower_asks_a_node_that_has_earlier_reported_to_lack_the_chunk(
     setup: SwarmSetup, key: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    for node in setup.gossip.others:  # One of them is asked anyway, as the chunk's former home.
+    for node in setup.gossip.others:
         setup.bitfields.learn(CONTENT.key.text, node.name, 0b01)
     monkeypatch.setattr(setup.gossip, "holders", lambda hashed: setup.gossip.others if hashed == key_hash(key) else [])
     asked = {offer.name for offer in setup.swarm.offers(FOLLOWED, 1, Want(awaited=True))}

@@ -1,6 +1,8 @@
 """A run from upstream has only chunks for which no other node has the lease."""
 
+import time
 from concurrent.futures import ThreadPoolExecutor
+from dataclasses import replace
 
 import pytest
 
@@ -34,6 +36,25 @@ async def test_run_ends_before_a_chunk_that_another_node_fetches(monkeypatch: py
         setup, run = SwarmSetup(executor), WholeFile()
         setup.gossip.others = [setup.nodes[1]]
         setup.leases.ask(CONTENT.key.text, taken * CHUNK_SIZE, setup.nodes[1].name, same_zone=True)
+        monkeypatch.setattr(setup.peers, "leased_until", leased_until)
+        await fetch_with_lease(setup, Want(awaited=True), run)
+    assert run.stop == taken
+
+
+@pytest.mark.parametrize("taken", WholeFile.planned)
+async def test_run_ends_before_a_chunk_that_was_leased_before_its_home_joined(
+    monkeypatch: pytest.MonkeyPatch, taken: int
+) -> None:
+    with ThreadPoolExecutor(1) as executor:
+        setup, run = SwarmSetup(executor), WholeFile()
+        now, old = int(1000 * time.time()), setup.nodes[1]
+        setup.gossip.me = replace(setup.gossip.me, life=now)
+        setup.gossip.others = [old, *(replace(one, life=now) for one in setup.nodes[2:])]
+
+        async def leased_until(request: ChunkRequest) -> int | None:
+            is_taken = request.member == old and request.chunk.start == taken * CHUNK_SIZE
+            return request.chunk.start if is_taken else request.lease_until
+
         monkeypatch.setattr(setup.peers, "leased_until", leased_until)
         await fetch_with_lease(setup, Want(awaited=True), run)
     assert run.stop == taken

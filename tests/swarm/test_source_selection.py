@@ -39,10 +39,7 @@ def test_the_first_asker_gets_the_lease_and_asks_upstream() -> None:
     asking = selector(FakeView(seen_from(ME, FIVE)))
     assert asking.next() == Ask(HOME.name, Role.HOME)
     asking.answered(HOME.name, Reply(ReplyKind.LEASE))
-    while isinstance(step := asking.next(), Ask):
-        assert step.role is Role.HOLDER, "with the lease, it first asks nodes that may still have the chunk"
-        asking.answered(step.member, Reply(ReplyKind.LACKS))
-    assert step == AskUpstream()
+    assert asking.next() == AskUpstream()
 
 
 def test_the_second_asker_is_referred_to_the_lease_holder() -> None:

@@ -13,7 +13,8 @@ A large zone is divided into *cells* by the hashes of the names, so that no home
 node's cell comes before that of its zone. A home need not know the cells: it treats all nodes of its zone alike.
 
 A node always asks one with a higher score, even if nodes disagree about which ones are alive. Forwarded requests
-therefore end, and never return to an earlier node.
+therefore end, and never return to an earlier node. The one exception is the *former home*, which is asked last, and
+only while the home over all zones is a new node. Nodes that do not know that one yet get their leases there.
 
 Nodes of different releases must find the same homes, so the hashes and scores must not change (docs/design.md,
 Formats).
@@ -108,16 +109,22 @@ class Rendezvous:
 
 @dataclass(frozen=True)
 class Roster:
-    """The live nodes from the perspective of the node `me`."""
+    """The live nodes from the perspective of the node `me`. Some nodes may not know the `new` ones yet."""
 
     me: Member
     members: Rendezvous
+    new: frozenset[str] = frozenset()
 
     @classmethod
-    def of(cls, me: Member, others: Iterable[Member], before: "Roster | None" = None) -> "Roster":
-        """Create a roster; returns `before` if no node has joined or left."""
+    def of(
+        cls, me: Member, others: Iterable[Member], before: "Roster | None" = None, *, new_after: int | None = None
+    ) -> "Roster":
+        """Create a roster; returns `before` if nothing has changed. Incarnations after `new_after` are new."""
         members = Rendezvous((me, *others))
-        return before if before is not None and before.members.members == members.members else cls(me, members)
+        new = frozenset(one.name for one in members.members if new_after is not None and one.life > new_after)
+        if before is None or before.members.members != members.members:
+            return cls(me, members, new)
+        return before if before.new == new else cls(me, before.members, new)
 
     @cached_property
     def cells(self) -> list[Rendezvous]:
@@ -137,6 +144,19 @@ class Roster:
                 break
             found[home.name] = home
         return list(reversed(found.values()))
+
+    def former_home(self, chunk: int, *, without: Collection[str] = ()) -> Member | None:
+        """If the home over all zones is new, return the node on which all agree, whichever new nodes they know.
+
+        That is the home among the nodes that are not new. If all are new, it is the oldest.
+        """
+        home = self.members.home(chunk, zone=None, without=without)
+        if home is None or home.name not in self.new:
+            return None
+        if former := self.members.home(chunk, zone=None, without=self.new.union(without)):
+            return former
+        oldest = min((one for one in self.members.members if one.name not in without), key=lambda one: one.life)
+        return None if oldest == home else oldest
 
     def ahead(self, name: int, *, without: Collection[str]) -> list[Member]:
         """Return the nodes to ask about a tag: the first that precede this one in its cells, then over all zones."""

@@ -11,9 +11,10 @@ The steps, in the order of their cost for the cluster:
    leases of its cells' homes first.
 3. A node with a lease of its zone's home may use other zones: it asks nodes there that have the chunk, then the home
    over all zones.
-4. A node with a lease of the home over all zones asks nodes that may still have the chunk: the one that was its home
-   before this node joined, and nodes that have neighbouring chunks. Then it asks upstream.
-5. It also asks upstream if every home that it tried has failed, so that peerd never makes a pull fail.
+4. If that home is a new node, others may not know it yet, so the *former home* must grant a lease too. Because any node
+   may be waiting for this one by now, it waits only for a node that depends on no other.
+5. A node with all leases asks nodes that have neighbouring chunks, and then upstream.
+6. It also asks upstream if every home that it tried has failed, so that peerd never makes a pull fail.
 
 A busy node does not queue requests. It names *alternates*, nodes that recently received the chunk from it, and a few of
 them are asked. If no client waits for the chunk, it is postponed after that and another chunk is fetched. If a client
@@ -186,6 +187,7 @@ class _Turn:
     role: Role
     across: bool
     is_in_cell: bool = False
+    is_after_last_home: bool = False
 
 
 @dataclass(slots=True)
@@ -240,6 +242,8 @@ class SourceSelector:
     _leases_of: set[str] = field(default_factory=set)
     _lease_holders: dict[str, str] = field(default_factory=dict)
     _far_lease_holder: str | None = None
+    _is_after_last_home: bool = False
+    _has_lease_after_last_home: bool = False
     # Nodes that failed, and those that were left for being slow.
     _failed: frozenset[str] = frozenset()
     _homes_failed: int = 0
@@ -317,6 +321,7 @@ class SourceSelector:
         match reply.answer:
             case ReplyKind.LEASE:
                 self._leases_of.add(member)
+                self._has_lease_after_last_home |= self._is_after_last_home
                 self._far_lease_holder = next(iter(alternates), None)
             case ReplyKind.TAKEN:
                 lease_holder = next(iter(alternates), "")
@@ -368,7 +373,13 @@ class SourceSelector:
                 self.failed(member)
 
     def without(self) -> frozenset[str]:
-        """Return the nodes that failed, for a home that may have granted one of them the lease."""
+        """Return the nodes that failed, for a home that may have granted one of them the lease.
+
+        A home that gets any name lets this node wait only for a fetch that depends on no other node. After the last
+        home, that is needed even if none has failed, so this node names itself.
+        """
+        if self._is_after_last_home:
+            return self._failed | self.view.failing() | {self.view.roster().me.name}
         if self._can_postpone():  # An unreachable lease holder may just be overloaded.
             return self._failed - self.view.failing()
         return self._failed | self.view.failing()
@@ -402,13 +413,14 @@ class SourceSelector:
     def _next_member(self) -> Ask | None:
         """Return the next node of this round: one with the chunk, the one whose turn it is, or a last resort."""
         turn = self._turn()
+        if turn is not None and turn.is_after_last_home and not self._is_after_last_home:
+            self._round.asked.pop(turn.member, None)  # It may be the last home too, and have begun to fetch since.
+        self._is_after_last_home = turn is not None and turn.is_after_last_home
         if ask := self._ask_holder(turn):
             return ask
         if turn is not None:
             return None if turn.member in self._round.asked else self._ask(turn.member, turn.role)
-        if not self.is_thorough:
-            return None
-        return self._ask_best(self._former_homes, _LAST) or self._ask_best(self.view.near_holders, _LAST)
+        return self._ask_best(self.view.near_holders, _LAST) if self.is_thorough else None
 
     def _ask_holder(self, turn: _Turn | None) -> Ask | None:
         """Ask an alternate, a holder in this zone, or one in any zone if this node has its zone's lease."""
@@ -450,7 +462,17 @@ class SourceSelector:
                 return _Turn(home.name, Role.HOME, across, is_in_cell)
         if self._far_lease_holder is not None and self._far_lease_holder not in gone:
             return _Turn(self._far_lease_holder, Role.HOLDER, across=True)
-        return None
+        return self._turn_at_former_home(roster, gone) if self.is_thorough else None
+
+    def _turn_at_former_home(self, roster: Roster, gone: frozenset[str]) -> _Turn | None:
+        """Return the former home, or its lease holder. That is asked like a home too, because it may be waiting."""
+        former = roster.former_home(self.chunk_hash, without=gone)
+        if former is None or former.name in self._leases_of or self._has_lease_after_last_home:
+            return None
+        is_me = former == roster.me
+        lease_holder = self.view.lease_holder(self.chunk) if is_me else self._lease_holders.get(former.name)
+        member = former.name if lease_holder is None or lease_holder in gone else lease_holder
+        return None if member == roster.me.name else _Turn(member, Role.HOME, across=True, is_after_last_home=True)
 
     def _is_lease_holder(self, member: str) -> bool:
         return member == self._far_lease_holder or member in self._lease_holders.values()
@@ -459,12 +481,6 @@ class SourceSelector:
         """All nodes see the same filters, so all would ask the first node that has the whole blob."""
         names = {member.name for member in self.view.roster().cells[0].members}
         return (name for name in self.view.whole_holders(chunk) if name in names)
-
-    def _former_homes(self, _chunk: int) -> Iterable[str]:
-        """The chunk's home before this node joined: it may have fetched the chunk, and its filter may be outdated."""
-        roster = self.view.roster()
-        order = roster.members.order(self.chunk_hash, zone=None)
-        return [member.name for member in order if member != roster.me][:1]
 
     def _ask_best(
         self, find: Callable[[int], Iterable[str]], stage: _Stage, home: str | None = None, *, across: bool = True
