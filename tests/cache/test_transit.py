@@ -76,6 +76,8 @@ class Layer:
                     data = (await anext(slices)).read()[: stop - file.tell()]
                     file.write(changed[file.tell() :][: len(data)] or data)
                     await asyncio.sleep(0.001)  # Slower than the source.
+                    if file.tell() % (layers.STEP_CHUNKS * CHUNK) == 0:
+                        await self.looked()  # On a busy machine, the window would otherwise overflow.
         await self.core.settled()
         await self.looked()
 
