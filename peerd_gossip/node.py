@@ -154,10 +154,10 @@ class Gossip:
         """Whether no other member is alive, although the list to join has been resolved and searched."""
         return (self._discovery is None or self._discovery.has_searched_list) and not self._roster.live()
 
-    def expect_member(self) -> None:
-        """Look for new members now, because an unknown node has contacted the application. Returns at once."""
+    def expect_member(self, name: str) -> None:
+        """Look for this member now, because it is unknown and has contacted the application. Returns at once."""
         if self._discovery is not None:
-            self._discovery.expect_member()
+            self._discovery.expect_member(name)
 
     def advertise(self, keys: Iterable[int]) -> None:
         """Add keys that this member holds. Only changes memory; other members learn of them within the interval."""

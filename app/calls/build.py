@@ -121,9 +121,9 @@ class Cluster:
         )
         return MembersOnly(listener, lambda name: self._zone_of(name) is not None, self._expect_member)
 
-    def _expect_member(self) -> None:
+    def _expect_member(self, name: str) -> None:
         if self.gossip is not None:
-            self.gossip.expect_member()
+            self.gossip.expect_member(name)
 
     def _zone_of(self, name: str) -> str | None:
         member = self.gossip.member(name) if self.gossip else None

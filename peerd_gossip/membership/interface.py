@@ -56,5 +56,5 @@ class Discovery(Protocol):
     def has_searched_list(self) -> bool:
         """Whether a search has ended, and the addresses behind all listed names are known."""
 
-    def expect_member(self) -> None:
-        """A node that claims to be a member has contacted this one: look for new members now."""
+    def expect_member(self, name: str) -> None:
+        """A node that claims to be this member has contacted this one: look for it now."""

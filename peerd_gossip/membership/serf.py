@@ -43,6 +43,17 @@ EXPECTED_S = 2.0
 EXPECTED_SYNC_S = 0.05
 """For EXPECTED_S after an unknown node has contacted this one, the agent's counts are checked at this interval."""
 
+NEWS_S = 0.3
+"""Serf passes on a join as a rumour, which can miss an agent. That one would learn of it only with its next exchange of
+lists, up to 30 s later. So it exchanges them at once if a node that has contacted this one is unknown for this long."""
+
+EXCHANGE_PAUSE_S = 0.01
+"""After such an exchange, for each agent in the list."""
+
+MISSED_S = 10.0
+MISSED_MAX = 1000
+"""A name causes only one exchange in this time. It may be that of a node which was removed."""
+
 LOST_S = 3600.0
 LOST_MAX = 5000
 """The addresses of failed members are searched for LOST_S, even if they are not listed: they may be behind a partition.
@@ -75,6 +86,9 @@ class SerfMembership:
         self._me: Member | None = None
         self._agent_alone = True  # our agent knows no other live agent
         self._expected_until = -math.inf
+        self._expected: set[str] = set()  # names of unknown nodes that have contacted this one
+        self._is_expecting = asyncio.Event()
+        self._missed = TTLCache[str, None](MISSED_MAX, MISSED_S, clock)  # those that have caused an exchange
         # Names in Serf of earlier incarnations of this node that Serf still expects to return.
         self._previous: set[str] = set()
         self._coordinates: dict[str, Coordinate] = {}  # by name in Serf
@@ -102,12 +116,15 @@ class SerfMembership:
     def heard_from(self, member: Member) -> None:
         """Look for this member if it is unknown."""
         if member not in self._members.values():
-            self.expect_member()
+            self.expect_member(member.name)
 
-    def expect_member(self) -> None:
+    def expect_member(self, name: str) -> None:
         """Read the list at once, and when it changes: the agent knows a member up to three seconds before its event."""
         self._expected_until = self._clock() + EXPECTED_S
         self._sync_now.set()
+        if name not in self._missed and len(self._expected) < MISSED_MAX:
+            self._expected.add(name)
+            self._is_expecting.set()
 
     @property
     def searching_until(self) -> float:
@@ -247,6 +264,7 @@ class SerfMembership:
         async with self._connect() as listening, self._connect() as joining, owned_tasks() as tasks:
             tasks.start(self._events(listening, me, report), name="serf events")
             tasks.start(self._keep_joining(joining, me, report), name="serf join")
+            tasks.start(self._keep_catching_up(joining), name="serf catch-up")
             while True:
                 self._sync_now.clear()
                 await self._keep_tags(client, me)
@@ -361,6 +379,19 @@ class SerfMembership:
                 with suppress(SerfError):
                     await client.force_leave(name)
             await sleep_until_set(self._join_now, join_at - self._clock())
+
+    async def _keep_catching_up(self, client: SerfClient) -> None:
+        """Let the agent exchange lists with another if it has missed the join of an expected member."""
+        while True:
+            await self._is_expecting.wait()
+            self._is_expecting.clear()
+            expected, self._expected = self._expected, set()
+            await asyncio.sleep(NEWS_S)
+            if missed := expected.difference(self._missed, (member.name for member in self._members.values())):
+                self._missed.update(dict.fromkeys(missed))
+                await self._nodes.exchange_lists(client, self._live_agents)
+                self._sync_now.set()
+                await asyncio.sleep(EXCHANGE_PAUSE_S * len(self._live_agents))
 
 
 async def _counts(client: SerfClient) -> Mapping[str, str]:

@@ -127,6 +127,16 @@ class JoinList:
         if failed:
             await self._log(client, "; ".join(f"{address}: {failures[address]}" for address in failed[:REASONS_MAX]))
 
+    async def exchange_lists(self, client: SerfClient, group: AbstractSet[str]) -> None:
+        """Join a random agent of the `group` again, which gives ours all members that the other one knows."""
+        others = sorted(set(group) - self._own)
+        search = Search(connect_s=CONNECT_S, probe=self._probe)
+        if address := await search.first(self._rng.sample(others, min(len(others), FIRST_WAVE))):
+            try:
+                await client.join([address], timeout_s=JOIN_S)
+            except SerfError as error:
+                log.debug("no lists were exchanged with %s: %s", address, error)
+
     def reached(self) -> None:
         """Our agent knows another one that is alive."""
         self._is_isolated = False

@@ -116,7 +116,7 @@ class StaticMembership:
         """See `Discovery`."""
         return self._has_searched and self._listed.is_complete
 
-    def expect_member(self) -> None:
+    def expect_member(self, name: str) -> None:
         """Does nothing, because a new member greets every other one."""
 
     def heard_from(self, member: Member) -> None:

@@ -35,7 +35,7 @@ def test_only_dns_names_are_read_from_a_certificate():
     assert names_in(None) == names_in({}) == frozenset()
 
 
-async def status_for(names, *, claimed_name=None, members=("a",), expect_member=lambda: None):
+async def status_for(names, *, claimed_name=None, members=("a",), expect_member=lambda _name: None):
     """The status of the response to a client whose certificate has these names."""
     statuses = []
     headers = [] if claimed_name is None else [(b"x-ms-peerd-node", claimed_name.encode())]
@@ -81,5 +81,5 @@ async def test_request_waits_until_gossip_reports_the_member():
 async def test_unknown_name_makes_gossip_look_for_new_members():
     """Serf's event about a new node may come later than the request can wait."""
     members = []
-    assert await status_for(["new.peerd"], members=members, expect_member=lambda: members.append("new")) == 200
+    assert await status_for(["new.peerd"], members=members, expect_member=members.append) == 200
     assert members == ["new"]

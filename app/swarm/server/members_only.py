@@ -29,12 +29,12 @@ _FROM_PEER = protocol.FROM_PEER_HEADER.lower().encode()
 class MembersOnly:
     """An ASGI application for members only.
 
-    `is_member` returns whether gossip knows a name, and `expect_member` makes it look for new ones. Without TLS, all
+    `is_member` returns whether gossip knows a name, and `expect_member` makes it look for one. Without TLS, all
     nodes are allowed.
     """
 
     def __init__(
-        self, app: Callable[..., Any], is_member: Callable[[str], bool], expect_member: Callable[[], None]
+        self, app: Callable[..., Any], is_member: Callable[[str], bool], expect_member: Callable[[str], None]
     ) -> None:
         self._app = app
         self._is_member = is_member
@@ -67,6 +67,6 @@ class MembersOnly:
             if not names:
                 break
             if attempt == 0:
-                self._expect_member()
+                self._expect_member(claimed or min(names))
             await asyncio.sleep(_POLL_SECONDS)
         return "its certificate is from the cluster's CA, but names no member"

@@ -60,7 +60,9 @@ class NewNode:
 
     def __init__(self, *others: Member) -> None:
         self.clock = Clock()
-        self.engine = SimpleNamespace(searching_until=-math.inf, has_searched_list=True, expect_member=lambda: None)
+        self.engine = SimpleNamespace(
+            searching_until=-math.inf, has_searched_list=True, expect_member=lambda _name: None
+        )
         self.engine.is_still_here = lambda _member: None
         config = GossipConfig(Member("me", 1, "127.0.0.1:1", "127.0.0.1:2"), "127.0.0.1:0")
         self.gossip = Gossip(config, self.engine, self.clock, random.Random(1))

@@ -314,6 +314,7 @@ class FakeCluster:
 
     def __init__(self) -> None:
         self.members = [MEMBER]
+        self.missed: list[Member] = []  # Only other agents know these.
         self.agent = FakeAgent(self._answer)
 
     def add(self, member: Member, status: str = "alive") -> None:
@@ -324,6 +325,10 @@ class FakeCluster:
     def _answer(self, command: str, seq: int) -> bytes:
         if command == "members-filtered":
             return packed(header(seq), {"Members": self.members})
+        if command == "join":
+            for member in self.missed:
+                self.add(member)
+            return packed(header(seq), {"Num": 1})
         if command == "get-coordinate":
             return packed(header(seq), NO_COORDINATE)
         if command == "stats":
@@ -352,6 +357,27 @@ async def test_member_without_tags_is_ignored_or_has_left() -> None:
         cluster.add(OTHER, "failed")
         membership.heard_from(Member("new", 1, "10.0.0.9:1", "10.0.0.9:2"))
         await until(lambda: reported[OTHER] is MemberState.FAILED)
+
+
+async def test_agent_that_has_missed_a_join_asks_another_one(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("peerd_gossip.membership.serf.NEWS_S", 0.01)
+    cluster = FakeCluster()
+    reported: dict[Member, MemberState] = {}
+    server, address = await started(cluster.agent)
+    other_agent = await asyncio.start_server(lambda _, writer: writer.close(), "127.0.0.1", 0)
+    cluster.add(OTHER)
+    cluster.members[-1] |= {"Addr": bytes([127, 0, 0, 1]), "Port": other_agent.sockets[0].getsockname()[1]}
+    membership = SerfMembership(SerfConfig(rpc_addr=address))
+    async with server, other_agent, membership.running(ME, None, reported.__setitem__):
+        await until(lambda: membership.searching_until < 0)
+        for joins, name in enumerate(("removed", "new"), 1):
+            for known in ("removed", OTHER.name, name):
+                membership.expect_member(known)
+            cluster.missed = [replace(OTHER, name="new")] if name == "new" else []
+            await until(lambda joins=joins: cluster.agent.requests.count("join") == joins)
+        await until(lambda: cluster.missed[0] in reported)
+        assert membership._missed.keys() == {"removed", "new"}
+        assert cluster.agent.requests.count("join") == 2
 
 
 async def test_previous_incarnations_are_removed_from_serf() -> None:
