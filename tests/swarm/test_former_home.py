@@ -87,6 +87,15 @@ def test_former_home_asks_the_new_one_again_if_they_have_granted_each_other_the_
     assert asking.next() == AskUpstream()
 
 
+def test_new_home_gives_way_if_they_have_granted_each_other_the_lease() -> None:
+    view = FakeView(roster_of(HOME))
+    asking = selector(view)
+    assert asking.next() == Ask(FORMER.name, Role.HOME)
+    view.granted_to = FORMER.name
+    asking.answered(FORMER.name, Reply(ReplyKind.LEASE))
+    assert asking.next() == Ask(FORMER.name, Role.HOLDER)
+
+
 def test_upstream_is_asked_after_three_former_homes_have_failed() -> None:
     asking = selector(FakeView(roster_of(HOME)))
     for former in (FORMER, NEXT, EARLY):

@@ -1,6 +1,7 @@
 """Tests of `source_selection`: which node is asked next for a chunk, given the previous answers."""
 
 import random
+from dataclasses import replace
 
 import pytest
 from hypothesis import given, settings
@@ -176,7 +177,8 @@ def test_every_question_ends_and_asks_no_holder_twice_in_a_round(seed, count, zo
     def some() -> list[str]:
         return rng.sample(others, min(len(others), rng.randrange(5)))
 
-    view = FakeView(seen_from(me, nodes), known=some(), whole=some(), near=some())
+    roster = replace(seen_from(me, nodes), new=frozenset(some() + rng.choice([[], [me.name], [me.name, *others]])))
+    view = FakeView(roster, known=some(), whole=some(), near=some(), granted_to=rng.choice([None, None, *some()]))
     asking = selector(view, awaited=awaited, upstream=upstream)
     asked_as_holder: set[str] = set()
     for _ in range(5_000):

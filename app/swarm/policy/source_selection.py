@@ -413,14 +413,20 @@ class SourceSelector:
     def _next_member(self) -> Ask | None:
         """Return the next node of this round: one with the chunk, the one whose turn it is, or a last resort."""
         turn = self._turn()
-        if turn is not None and turn.is_after_last_home and not self._is_after_last_home:
-            self._round.asked.pop(turn.member, None)  # It may be the last home too, and have begun to fetch since.
-        self._is_after_last_home = turn is not None and turn.is_after_last_home
+        self._begin_turn(turn)
         if ask := self._ask_holder(turn):
             return ask
         if turn is not None:
             return None if turn.member in self._round.asked else self._ask(turn.member, turn.role)
         return self._ask_best(self.view.near_holders, _LAST) if self.is_thorough else None
+
+    def _begin_turn(self, turn: _Turn | None) -> None:
+        """A new home and the former one may have each other's lease, so a round may ask such a home once more."""
+        was_after_last_home = self._is_after_last_home
+        self._is_after_last_home = turn is not None and turn.is_after_last_home
+        has_changed = self._is_after_last_home != was_after_last_home
+        if turn is not None and has_changed and self._round.asked.get(turn.member) is Role.HOME:
+            del self._round.asked[turn.member]
 
     def _ask_holder(self, turn: _Turn | None) -> Ask | None:
         """Ask an alternate, a holder in this zone, or one in any zone if this node has its zone's lease."""
