@@ -11,6 +11,7 @@ wrong data to which others:
 - For any other URL, the key is a hash of scheme, host, path and query, without the parameters that only sign the URL or
   limit its validity, and of the upstream's validator. A changed file gets a new key.
 - If its path names a digest and its ETag is another hash, the key has the size instead of any query.
+- If its ETag is a hash, the key lacks `x-id=GetObject`, which only some of Amazon's SDKs add.
 - A server may send each of its users other bytes under the same URL and validator. Such a key also names the user.
 - A server that any client may have set up could claim a digest of other clients' content. What it sends is kept apart.
 
@@ -77,6 +78,15 @@ class ContentKey:
         if not validator.is_unique or digest.hex in str(validator).lower():
             return None
         return cls("url:" + hashlib.sha256(f"{place}?\n{validator}\n{size}\n{encoding or ''}".encode()).hexdigest())
+
+    @classmethod
+    def of_alike(cls, url: str, validator: Validator, size: int | None, encoding: str | None = None) -> Self | None:
+        """The key that a version of `url` shares with URLs that have another query; None if there is no evidence."""
+        if (shared := cls.of_any_query(url, validator, size, encoding)) is not None:
+            return shared
+        place, _, query = canonical_url(url).partition("?")
+        rest = "&".join(pair for pair in query.split("&") if pair != "x-id=GetObject")
+        return cls.of_url(f"{place}?{rest}", validator, encoding) if rest != query and validator.is_unique else None
 
     @property
     def next_copy(self) -> "ContentKey":

@@ -171,4 +171,4 @@ def _is_version(meta: Meta, url: str, encoding: str | None) -> bool:
     if meta.validator is None:
         return False
     whole_query = ContentKey.of_url(url, meta.validator, encoding)
-    return meta.key.impersonal in (whole_query, ContentKey.of_any_query(url, meta.validator, meta.size, encoding))
+    return meta.key.impersonal in (whole_query, ContentKey.of_alike(url, meta.validator, meta.size, encoding))

@@ -92,8 +92,8 @@ class FileKeys:
         key = ContentKey.of_url(location.url, version.validator, version.encoding)
         if location.authorization is not None and not version.validator.is_unique:
             return key.personal(await self._fingerprints.of(location.authorization, location.host))
-        shared = ContentKey.of_any_query(location.url, version.validator, version.size, version.encoding)
-        # Up to 0.4.0, nodes cached such a file under its whole query.
+        shared = ContentKey.of_alike(location.url, version.validator, version.size, version.encoding)
+        # Earlier releases cached such a file under its whole query.
         if shared is None or self.is_here(key):
             return key
         return shared if self.is_here(shared) or not await self.is_anywhere(key) else key
@@ -103,7 +103,7 @@ class FileKeys:
         if version.validator is None:
             return False
         key = ContentKey.of_url(url, version.validator, version.encoding)
-        shared = ContentKey.of_any_query(url, version.validator, version.size, version.encoding)
+        shared = ContentKey.of_alike(url, version.validator, version.size, version.encoding)
         return self.is_whole_here(key) or (shared is not None and self.is_whole_here(shared))
 
     async def digest_of(self, key: ContentKey) -> Digest | None:
@@ -141,7 +141,7 @@ class FileKeys:
         is_login_page = plain_type(stat.media_type or "") == "text/html"
         if stat.validator is None or stat.encoding is not None or is_login_page:
             return
-        key = ContentKey.of_any_query(url, stat.validator, stat.size) or ContentKey.of_url(url, stat.validator)
+        key = ContentKey.of_alike(url, stat.validator, stat.size) or ContentKey.of_url(url, stat.validator)
         if not (self.has_digest(key) or self.is_whole_here(key)):  # The hash of a copy says more: it may be damaged.
             await self.note_digest(key, digest, stat.size)
 

@@ -26,6 +26,7 @@ def test_key_of_each_constructor() -> None:
         "apart": ContentKey.apart(DIGEST, "Reg.Test"),
         "of_url": ContentKey.of_url("https://Files.Test/a?b=1&sv=2&sig=3", ETAG),
         "of_any_query": ContentKey.of_any_query(f"https://files.test/{DIGEST}?token=1", ETAG, 5),
+        "of_alike": ContentKey.of_alike("https://files.test/a?b=1&x-id=GetObject", ETAG, 5),
     }
     assert keys.keys() == constructors_of(ContentKey)
     assert {name: str(key) for name, key in keys.items()} == {
@@ -35,6 +36,7 @@ def test_key_of_each_constructor() -> None:
         "apart": "url:4111f00644f2b351bd63cb5f8aa8c488e90cee73a9eeedb7038a8fc440fc1534",
         "of_url": "url:4d2f51cac8f8d7a02e8474c81a39710326c5c33678ee0915a0475feb4c2a81cc",
         "of_any_query": "url:b8e04af58d8c8fa3f737cded80bdb9e8db4b3a465414c0d9a6b10541d33da4dc",
+        "of_alike": "url:4d2f51cac8f8d7a02e8474c81a39710326c5c33678ee0915a0475feb4c2a81cc",
     }
 
 
