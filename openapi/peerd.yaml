@@ -522,6 +522,9 @@ paths:
         Supports ranges (RFC 9110, section 14). The response to a single satisfiable range is always 206, unless `If-Range` does not match;
         then it is the whole file. If upstream responds 401, 403 or 404, so does the node. If a file changes upstream, a response never
         mixes its versions.
+
+        Other headers, such as `Accept` or a token, go to upstream. If they change its response, only clients that send the same ones share
+        the file. Upstream's headers, such as `Content-Disposition`, go to the client, except cookies and those about upstream's address.
       parameters: &file_parameters
         - name: url
           in: path

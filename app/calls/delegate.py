@@ -10,7 +10,8 @@ the highest scores for a name (`home`) ask their own upstream, and the others ac
 Without such a result, a node asks its own upstream. No node has to trust a single other node. In a large zone, a
 node asks the first two of its cell instead, and each of them applies the same rule. Because whole cells then depend on
 a few nodes, it asks the next as well if only one has answered. It also asks them to `enclose` the tag's manifest after
-a line break, which saves a second round through other nodes. Older nodes ignore that.
+a line break, which saves a second round through other nodes. Older nodes ignore that, and also the request for a file's
+`headers`.
 
 If a request contains `waits`, the response after a second is 202 as long as upstream has not answered: ask again. Older
 nodes do not send `waits`, and get a single response. Credentials of clients are never sent. With `--consent cluster`, a
@@ -126,6 +127,8 @@ class NameDelegate:
         """Return how the node resolves a name, or None if there is no answer."""
         forwarding = {"hops": HOPS, "enclose": True} if self.roster().cells else {"hops": 0}
         question = {**location_fields(location), **forwarding}
+        if isinstance(location, FileAtUrl):
+            question["headers"] = True
         try:
             return await self._post(member, table.RESOLVE_PATH, self._read_resolution, question)
         except SourceError as error:
@@ -196,7 +199,7 @@ class NameDelegate:
 
 
 def _agreed(resolutions: Collection[Resolution]) -> Resolution | None:
-    for one in resolutions:
+    for one in sorted(resolutions, key=lambda one: not one.headers):  # Older nodes send none.
         if sum(1 for other in resolutions if one.agrees_with(other)) >= AGREEING:
             return one
     return None
@@ -237,7 +240,7 @@ class NameRoutes:
                 found = await hub.memory.resolve(location, delegate)
             case BlobInRegistry():
                 raise BadRequest("a blob has no name to resolve")
-        return found.to_json().encode()
+        return found.to_json(with_headers=question.headers).encode()
 
     async def _manifest(self, question: NameQuestion) -> bytes:
         location = question.location()

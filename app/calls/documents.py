@@ -430,6 +430,7 @@ class NameQuestion(protocol.Document):
     hops: int
     waits: bool = False
     enclose: bool = False
+    headers: bool = False
     file: str = Field(default="", validation_alias=AliasChoices("file", "url"))
     digest: str | None = None
     registry: str = ""

@@ -9,6 +9,7 @@ There are four things:
 
     identity   what a request presents: nothing (*anonymous*), the client's credential or signature, or the node's own
                credential, which all clients of that node may use for images. Records know it by a hash, its *grantee*.
+               For a file, the client's other headers are a part of it, unless upstream gives the same without them.
     scope      the repository of an image or a model, or else the URL.
     grant      upstream has given this content to this identity: one blob, manifest or file, or one commit of a model.
                A grant to anonymous makes the content *public*.
@@ -115,7 +116,8 @@ All this is `--consent auto`. `policy` has the differences of `cluster` and `ups
 The modules
 -----------
 
-    for clients   `access`, with `tags`; `requests`, `repositories` and `authorities` make a `subject` of a request
+    for clients   `access`, with `tags`; `requests`, `repositories` and `authorities` make a `subject` of a request;
+                  `variants` finds out whether its headers matter
     rule 1        `gate` has the order, `answers` the table above, and `memory` what is remembered
     rules 2 to 4  `outages` decides when, `fallbacks` finds what, and `rule` says for whom, without I/O
     what counts   `evidence`, `ledger`, `grantees`, `records`; `formats` has all that is stored or sent

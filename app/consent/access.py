@@ -1,18 +1,23 @@
 """Blobs, manifests and files for clients: has the gate admit each request, and finds what it has admitted."""
 
+from contextlib import suppress
 from dataclasses import replace
 
-from app.consent.authorities import Lookups
+from app.consent.authorities import Lookups, ResolvedFile
 from app.consent.gate import Gate
 from app.consent.outages import Outages
 from app.consent.repositories import Repositories, full_name, scope_of
 from app.consent.requests import Requests
+from app.consent.subject import Inconclusive, Version
 from app.consent.tags import Staleness, Tags
+from app.consent.variants import Variants
 from app.content.digest import Digest
+from app.content.file_headers import varies_by
 from app.content.key import ContentKey
 from app.content.location import BlobInRegistry, FileAtUrl, ListInRegistry, Location, ManifestInRegistry, Requested
+from app.content.names import Name
 from app.content.source import Delegate
-from app.errors import ContentUnknown
+from app.errors import ContentUnknown, PeerdError, SourceLied, UpstreamError, UpstreamRefused, UpstreamRejected
 from app.observability.formats import Label
 from app.observability.labels import Labels
 from app.reading.library import Found, Library
@@ -36,7 +41,8 @@ class Access:
         self.gate = gate
         self.outages = outages
         self.repositories = repositories
-        self.requests = Requests(gate.policy, Lookups(gate, library, manifests, upstream), repositories)
+        lookups = Lookups(gate, library, manifests, upstream, Variants(library))
+        self.requests = Requests(gate.policy, lookups, repositories)
         self.registry_hosts = upstream.registry_hosts
         # For content that `find` has admitted.
         self.reading = library.reading
@@ -57,13 +63,49 @@ class Access:
         found = await self._find(location)
         if isinstance(location, FileAtUrl) and location.repository is None and found.entry is not None:
             label = Label("file", location.name, found.entry.meta.content_id, found.entry.meta.size)
-            self._labels.add(label, is_anonymous=location.is_anonymous)
+            admitted = found.content.location  # It lacks the headers that do not matter.
+            self._labels.add(label, is_anonymous=isinstance(admitted, FileAtUrl) and admitted.is_anonymous)
         return found
 
     async def _find(self, location: Location) -> Found:
-        if isinstance(location, FileAtUrl) and await self._is_file(location):
-            version = await self.gate.admit(*self.requests.file(replace(location, digest=None)))
-            return await self._library.find_version(version.details.location, version.details.resolution, version.key)
+        if not isinstance(location, FileAtUrl):
+            return await self._find_blob(location)
+        if not await self._is_file(location):
+            try:
+                return await self._find_blob(location.plain)  # No header can select other bytes for a digest.
+            except (UpstreamError, ContentUnknown, SourceLied):
+                if not location.headers:
+                    raise
+        return await self._find_file(replace(location, digest=None))
+
+    async def _find_file(self, location: FileAtUrl) -> Found:
+        version = await self._admit_file(location)
+        if location.user_agent and "user-agent" in varies_by(version.details.resolution.headers):
+            headers = tuple(sorted((*location.headers, ("user-agent", location.user_agent))))
+            version = await self._admit_file(replace(location, headers=headers))
+        return await self._library.find_version(version.details.location, version.details.resolution, version.key)
+
+    async def _admit_file(self, location: FileAtUrl) -> Version[ResolvedFile]:
+        """Admit a request with its headers if they matter, and otherwise without (`variants`)."""
+        try:
+            return await self.gate.admit(*self.requests.file(location))
+        except Inconclusive:
+            return await self.gate.admit(*self.requests.file(location.plain))
+        except (UpstreamRefused, UpstreamRejected, ContentUnknown):
+            if location.headers:
+                await self._check_plain(location.plain)
+            raise
+
+    async def _check_plain(self, location: FileAtUrl) -> None:
+        """A refused client may have been served by its plain request, whose grant it would still use in an outage."""
+        subject, file = self.requests.file(location)
+        known = await file.last_known(subject.client)
+        if known is not None and await self.gate.fallbacks.may_read(subject, subject.client, known):
+            await self._library.resolver.expire(Name.of_url(location.url))
+            with suppress(PeerdError):
+                await self.gate.admit(subject, file)
+
+    async def _find_blob(self, location: Location) -> Found:
         if not self._policy.guards_digests:
             return await self._library.find(location)
         subject, blob = self.requests.blob(location)

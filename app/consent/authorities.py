@@ -8,8 +8,10 @@ from typing import Generic, TypeVar
 from app.concurrency.single_flight import SingleFlight
 from app.consent.gate import Gate
 from app.consent.rule import ANONYMOUS, Identity, Standing
-from app.consent.subject import Authority, Subject, Version
+from app.consent.subject import Authority, Inconclusive, Subject, Version
+from app.consent.variants import Variants
 from app.content.digest import Digest
+from app.content.file_headers import is_selected_by
 from app.content.key import ContentKey
 from app.content.location import FileAtUrl, Location, ManifestInRegistry, Requested
 from app.content.manifest_document import plain_type
@@ -35,6 +37,7 @@ class Lookups:
     library: Library
     manifests: Manifests
     upstream: UpstreamSource
+    variants: Variants
     stats: SingleFlight[object, Stat] = field(default_factory=SingleFlight)
     manifest_stats: SingleFlight[object, ManifestStat] = field(default_factory=SingleFlight)
 
@@ -150,23 +153,36 @@ class FileAuthority(Authority[ResolvedFile]):
         self._subject = subject
         self._gate = sources.gate
         self._library = sources.library
+        self._variants = sources.variants
         self._location = location
 
     async def ask(self, identity: Identity) -> Version[ResolvedFile]:
-        """See `Authority`."""
-        asked = replace(self._location, authorization=identity.authorization)
+        """See `Authority`. Raises Inconclusive if the identity's headers do not matter."""
+        asked = self._asked_by(identity)
         if self._gate.policy.uses_records:
             resolution = await self._library.resolve(asked)
         else:
             seconds = min(self._library.resolver.ttl_seconds, self._gate.ttl_seconds)
             resolution = await self._library.resolve(asked, NoDelegate(), ttl_seconds=seconds)
+        if asked.headers:
+            if not await self._variants.is_variant(asked, resolution):
+                raise Inconclusive(f"the plain request decides about {asked}")
+            await self._variants.note(asked, resolution)
         return self._version(asked, resolution, await self._library.key_of(asked, resolution))
 
     async def last_known(self, identity: Identity) -> Version[ResolvedFile] | None:
         """See `Authority`."""
-        name = Name.of_url(self._location.url)
-        known = await self._library.resolver.last_known(name, is_here=partial(self._is_here, identity))
-        return None if known is None else await self._version_in_outage(identity, known)
+        resolver = self._library.resolver
+        name = await self._variants.name_of(self._asked_by(identity), is_accepted=False)
+        if (known := await resolver.last_known(name, is_here=partial(self._is_here, identity))) is None:
+            return None
+        known = await resolver.with_headers(name, known)
+        if not identity.headers and is_selected_by(known.headers, self._location.headers):
+            return None
+        return await self._version_in_outage(identity, known)
+
+    def _asked_by(self, identity: Identity) -> FileAtUrl:
+        return replace(self._location, authorization=identity.authorization, headers=identity.headers)
 
     async def _is_here(self, identity: Identity, known: Resolution) -> bool:
         if not self._library.keys.has_whole(self._location.url, known):
@@ -175,10 +191,10 @@ class FileAuthority(Authority[ResolvedFile]):
         return await self._gate.fallbacks.may_read(self._subject, identity, version)
 
     async def _version_in_outage(self, identity: Identity, known: Resolution) -> Version[ResolvedFile]:
-        if identity.authorization is not None and known.validator is not None and not known.validator.is_unique:
+        if identity.credential is not None and known.validator is not None and not known.validator.is_unique:
             # The key would compute this in the queue of accepted credentials, which made-up ones must not delay.
-            await self._library.fingerprints.of(identity.authorization, self._location.host, is_accepted=False)
-        asked = replace(self._location, authorization=identity.authorization)
+            await self._library.fingerprints.of(identity.credential, self._location.host, is_accepted=False)
+        asked = self._asked_by(identity)
         return self._version(asked, known, await self._library.keys.key_in_outage(asked, known))
 
     def _version(self, asked: FileAtUrl, resolution: Resolution, key: ContentKey | None) -> Version[ResolvedFile]:

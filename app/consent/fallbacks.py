@@ -37,7 +37,7 @@ class Fallbacks:
         silent_seconds = subject.silent_seconds if subject.fixed is None else SILENT_IMAGE_SECONDS
         only_in_outage: list[Fallback[Version[T]]] = []
         reports: dict[ContentKey, Report] = {}
-        for identity in dict.fromkeys((subject.client, *subject.identities, ANONYMOUS)):
+        for identity in dict.fromkeys((subject.client, *subject.identities, subject.client.plain, ANONYMOUS)):
             version = subject.fixed or await self._last_known(subject, authority, identity)
             if version is None or (key := version.key) is None:
                 continue
@@ -116,7 +116,7 @@ class Fallbacks:
 
 def _error(subject: Subject[T], scopes: Iterable[Record], silent_seconds: float) -> Fallback[Version[T]] | None:
     """For a client that gets no version: upstream's challenge, or a failure once the subject's time is up."""
-    if subject.client == ANONYMOUS and any(one.wants_password for one in scopes):
+    if subject.client.plain == ANONYMOUS and any(one.wants_password for one in scopes):
         return Fallback(_ask_for_password, needs_outage=False, silent_seconds=silent_seconds, is_reusable=False)
     if (seconds := subject.timeout_seconds) is not None:
         return Fallback(_fail, needs_outage=False, silent_seconds=seconds, is_reusable=False)

@@ -61,10 +61,10 @@ class GranteeNames:
     async def of(self, subject: Subject[Any], identity: Identity, *, is_accepted: bool) -> Grantees:
         """`is_accepted`: whether upstream has accepted the credential, so that no client has made it up."""
         scope = subject.scope
-        if identity.secret is None:
+        if (credential := identity.credential) is None:
             return Grantees(grantee_in(scope, None, identity.signature))
         is_accepted = is_accepted or identity.is_node
-        fingerprint = await self._fingerprints.of(identity.secret, subject.location.host, is_accepted=is_accepted)
+        fingerprint = await self._fingerprints.of(credential, subject.location.host, is_accepted=is_accepted)
         presented = grantee_in(scope, fingerprint, identity.signature)
         if identity.is_lasting:
             former = tuple(one for one in self.passwords(scope) if one != presented)[:1]
@@ -72,7 +72,7 @@ class GranteeNames:
             return Grantees(presented, node=(node_in(scope),), former=former)
         if (within := subject.within) is None:
             return Grantees(presented)
-        fingerprint = await self._fingerprints.of(identity.secret, within.host, is_accepted=is_accepted)
+        fingerprint = await self._fingerprints.of(credential, within.host, is_accepted=is_accepted)
         return Grantees(presented, within=(grantee_in(within.scope, fingerprint),))
 
     def passwords(self, scope: Name) -> tuple[str, ...]:

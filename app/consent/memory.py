@@ -76,4 +76,4 @@ class ConsentMemory:
         self._decisions[self._key(scope.identity, identity)] = self._clock(), None
 
     def _key(self, what: object, identity: Identity) -> bytes:
-        return self._hash.of(repr((what, identity.secret, identity.signature, identity.is_node)))
+        return self._hash.of(repr((what, identity.credential, identity.signature, identity.is_node)))

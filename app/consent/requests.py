@@ -40,7 +40,7 @@ class Requests:
         return replace(subject, is_trusted=True, is_open_in_outage=not self.policy.guards_digests), manifest
 
     def blob(self, location: Location) -> tuple[Subject[Stat | None], BlobAuthority]:
-        """A blob, or a file that is read by the digest in its URL."""
+        """A blob, or a file that is read by the digest in its URL. That has no `headers`."""
         if location.digest is None:
             raise TypeError(f"{location} names no digest")
         subject: Subject[Stat | None] = self._by_digest(location, Version(ContentKey.of_digest(location.digest), None))
@@ -49,9 +49,9 @@ class Requests:
 
     def file(self, location: FileAtUrl) -> tuple[Subject[ResolvedFile], FileAuthority]:
         """A URL that is resolved to a version."""
-        client = Identity(location.authorization, self._signature(location.url))
+        client = Identity(location.authorization, self._signature(location.url), headers=location.headers)
         subject: Subject[ResolvedFile] = Subject(
-            location=replace(location, authorization=None),
+            location=replace(location, authorization=None, headers=()),
             scope=Name.of_scope(canonical_url(location.url)),
             within=self.repositories.of_url(location.url),
             client=client,

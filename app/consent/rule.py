@@ -1,12 +1,13 @@
 """Decides by what nodes have recorded (`formats`) who may read content while upstream does not answer. Pure."""
 
 from collections.abc import Container
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from enum import Enum, auto
 from typing import Final
 
 from app.consent.access_list import AccessList
 from app.consent.formats import Reach, Record, Report, mark_of
+from app.content.file_headers import Fields, credential_of
 from app.content.key import ContentKey
 from app.content.names import Name
 from app.errors import ContentUnknown, PeerdError, UpstreamRefused
@@ -21,12 +22,24 @@ class Identity:
         signature: the query of a signed URL.
         is_node: whether `secret` is the node's.
         is_borrowed: whether the node has no credential for this registry, only for others to which it may redirect.
+        headers: the client's other headers for a file. Each may be a credential.
     """
 
     secret: str | None = field(default=None, repr=False)
     signature: str | None = field(default=None, repr=False)
     is_node: bool = False
     is_borrowed: bool = False
+    headers: Fields = field(default=(), repr=False)
+
+    @property
+    def credential(self) -> str | None:
+        """Identifies `secret` and `headers` together."""
+        return credential_of(self.secret, self.headers)
+
+    @property
+    def plain(self) -> "Identity":
+        """This identity without `headers`."""
+        return replace(self, headers=())
 
     @property
     def is_lasting(self) -> bool:

@@ -81,7 +81,7 @@ class Subject(Generic[T]):
     """A client's request.
 
     Attributes:
-        location: at upstream, without `Authorization`.
+        location: at upstream, without `Authorization` or other headers of the client.
         scope: the repository or URL within which it is requested (`Name.of_scope`).
         within: the repository, if `scope` is a URL that belongs to one.
         client: what the client has presented.

@@ -4,12 +4,13 @@ They include the clients' credentials, which are held only in memory and do not 
 """
 
 from collections.abc import Awaitable, Callable
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import cached_property
 from typing import Literal
 from urllib.parse import urlsplit
 
 from app.content.digest import Digest
+from app.content.file_headers import Fields, credential_of
 from app.content.signatures import canonical_url, is_signed
 
 
@@ -94,7 +95,9 @@ class FileAtUrl:
         size: in bytes, if the server that named the digest also named the size.
         repository: the model hub's repository that has the file; only for display.
         is_private: whether only clients that upstream accepted may read it, so that its digest is no key.
-        headers: those of the client that upstream needs, and that do not select the content.
+        headers: those of the client that go to upstream. Each may be a credential, or select the content.
+        azure_version: the client's `x-ms-version`, without which Azure Storage refuses a token. It selects nothing.
+        user_agent: the client's. It becomes one of `headers` only if upstream says that the file depends on it.
     """
 
     url: str = field(repr=False)
@@ -103,7 +106,19 @@ class FileAtUrl:
     size: int | None = field(default=None, compare=False)
     repository: str | None = field(default=None, compare=False)
     is_private: bool = False
-    headers: tuple[tuple[str, str], ...] = field(default=(), compare=False)
+    headers: Fields = field(default=(), repr=False)
+    azure_version: str | None = field(default=None, compare=False)
+    user_agent: str | None = field(default=None, compare=False)
+
+    @property
+    def credential(self) -> str | None:
+        """Identifies `authorization` and `headers` together."""
+        return credential_of(self.authorization, self.headers)
+
+    @property
+    def plain(self) -> "FileAtUrl":
+        """The same request without `headers`."""
+        return replace(self, headers=())
 
     @property
     def host(self) -> str:
@@ -125,7 +140,7 @@ class FileAtUrl:
     def is_anonymous(self) -> bool:
         """Whether the request has nothing that could be a credential, so that every client may know the name."""
         parts = urlsplit(self.url)
-        return self.authorization is None and not parts.query and ";" not in parts.path
+        return self.credential is None and not parts.query and ";" not in parts.path
 
     @cached_property
     def is_signed(self) -> bool:

@@ -5,11 +5,12 @@ Both are stored, and sent to other nodes. The hashed texts and the fields must n
 
 import hashlib
 import json
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Annotated, Self
 
-from pydantic import AfterValidator, ConfigDict, StrictBool, StrictFloat
+from pydantic import AfterValidator, ConfigDict, Field, StrictBool, StrictFloat
 
+from app.content import file_headers
 from app.content.json_text import Count, DigestText, Printable, json_fields, parsed, validated
 from app.content.signatures import named_url
 from app.content.validator import Validator
@@ -65,6 +66,21 @@ class Name:
         """A URL. Those that differ only in interchangeable signatures have the same name (`named_url`)."""
         return cls(hashlib.sha256(f"url:{named_url(url)}".encode()).hexdigest())
 
+    @classmethod
+    def of_variant(cls, url: "Name", fingerprint: str) -> Self:
+        """A URL as upstream resolves it for the headers with this fingerprint (`app.consent.variants`)."""
+        return cls(hashlib.sha256(f"variant:{url.identity} {fingerprint}".encode()).hexdigest())
+
+    @classmethod
+    def of_headers(cls, name: "Name") -> Self:
+        """The headers of the file that a name stands for. It resolves to a `Resolution.headers_record`."""
+        return cls(hashlib.sha256(f"headers:{name.identity}".encode()).hexdigest())
+
+
+_Fields = tuple[
+    tuple[Annotated[str, Field(pattern=file_headers.NAME)], Annotated[str, Field(pattern=file_headers.VALUE)]], ...
+]
+
 
 def _printable(validator: Validator) -> Validator:
     """Another node may have sent anything, and it ends up in a header."""
@@ -84,6 +100,7 @@ class Resolution:
         ranged: whether upstream supports `Range`.
         encoding: the `Content-Encoding`, if upstream sends the file only in this form.
         seen_at: when upstream sent it, or containerd stored it, in seconds since the epoch; 0 if that is unknown.
+        headers: as in `Stat`. Older nodes reject this field, so it is sent only on request, and stored separately.
     """
 
     # A field that this version does not know may change the meaning of the others, as `encoding` did.
@@ -97,14 +114,31 @@ class Resolution:
     ranged: StrictBool = True
     encoding: Printable | None = None
     seen_at: StrictFloat = field(default=0.0, compare=False)
+    headers: _Fields = field(default=(), repr=False, compare=False)
 
     def agrees_with(self, other: "Resolution") -> bool:
         """Whether both refer to the same manifest or the same version of a file."""
         return (self.digest, self.validator) == (other.digest, other.validator)
 
-    def to_json(self) -> str:
+    @property
+    def headers_record(self) -> "Resolution | None":
+        """The headers that are stored, if any, in a resolution that all releases accept: as its media type."""
+        lasting = file_headers.lasting(self.headers)
+        if not lasting:
+            return None
+        return Resolution(self.size, validator=self.validator, media_type=json.dumps(lasting), seen_at=self.seen_at)
+
+    def with_headers_of(self, record: "Resolution") -> "Resolution":
+        """This resolution with the headers in a `headers_record`. Raises ValueError."""
+        return replace(
+            self, headers=validated(Resolution, {"size": None, "headers": parsed(record.media_type or "")}).headers
+        )
+
+    def to_json(self, *, with_headers: bool = False) -> str:
         """The format on disk and between nodes."""
         fields = json_fields(self)
+        if not with_headers:
+            del fields["headers"]
         if self.encoding is None:  # Older nodes reject resolutions with unknown fields.
             del fields["encoding"]
         return json.dumps(fields)

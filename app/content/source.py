@@ -13,6 +13,7 @@ from typing import Protocol
 
 from app.content.byte_range import ByteRange
 from app.content.digest import Digest
+from app.content.file_headers import Fields
 from app.content.key import ContentKey
 from app.content.location import FileAtUrl, HubRequest, Location, ManifestInRegistry, Requested
 from app.content.names import Name, Resolution
@@ -41,6 +42,7 @@ class Stat:
         last_modified: upstream's header, for conditional requests of clients.
         encoding: the `Content-Encoding`, if upstream sends the file encoded even if a client asks for it without;
             otherwise None.
+        headers: the other headers of a file that go to its clients.
     """
 
     size: int | None
@@ -49,6 +51,7 @@ class Stat:
     ranged: bool = True
     last_modified: str | None = None
     encoding: str | None = None
+    headers: Fields = field(default=(), repr=False, compare=False)
 
 
 @dataclass(frozen=True, slots=True)

@@ -249,14 +249,16 @@ class Puller:
         found = await self._access.find(location)
         if found.entry is None:
             raise ContentError(
-                f"{location.host} sends neither ETag nor Last-Modified, or no length, for this file, so peerd can serve it"
-                " but not cache it"
+                f"{location.host} sends neither ETag nor Last-Modified, or no length, for this file, or forbids caching it,"
+                " so peerd can serve it but not cache it"
             )
         job.versions.append(_content_id(found.content))
         job.parts[job.versions[-1]] = found.content.size
         if found.content.stat.validator is not None:
             version = _resolution_of(found.content)
             job.names[Name.of_url(file.url)] = version
+            if (record := replace(version, headers=found.content.stat.headers).headers_record) is not None:
+                job.names[Name.of_headers(Name.of_url(file.url))] = record
             job.names |= await self._access.digest_names(location, version)
         return _Download(location, found.content.size)
 

@@ -85,13 +85,13 @@ class FileKeys:
     async def _first_key(self, location: FileAtUrl, version: Resolution) -> ContentKey | None:
         """A response to a request with `Authorization` is for that credential only (RFC 9111, section 3.5).
 
-        That does not apply if its ETag is unique to its bytes.
+        That does not apply if its ETag is unique to its bytes, unless other headers matter (`app.consent.variants`).
         """
         if version.validator is None:
             return None
         key = ContentKey.of_url(location.url, version.validator, version.encoding)
-        if location.authorization is not None and not version.validator.is_unique:
-            return key.personal(await self._fingerprints.of(location.authorization, location.host))
+        if (credential := location.credential) is not None and (location.headers or not version.validator.is_unique):
+            return key.personal(await self._fingerprints.of(credential, location.host))
         shared = ContentKey.of_alike(location.url, version.validator, version.size, version.encoding)
         # Earlier releases cached such a file under its whole query.
         if shared is None or self.is_here(key):

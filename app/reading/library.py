@@ -17,12 +17,14 @@ from app.cache.open_file import Slice
 from app.concurrency.single_flight import SingleFlight
 from app.content.byte_range import ByteRange, chunk_count
 from app.content.digest import Digest
+from app.content.file_headers import may_be_stored
 from app.content.key import ContentKey
 from app.content.location import BlobInRegistry, FileAtUrl, Location
 from app.content.manifest_document import is_document_type
 from app.content.names import Name, Resolution
 from app.content.signatures import is_signed
 from app.content.source import Asker, Catalogue, Content, Delegate, Guide, NoDelegate, Stat, Upstream
+from app.content.url_digest import digest_in_path
 from app.errors import ContentUnknown
 from app.fetching.limit import Limits
 from app.fetching.uncached import Uncached
@@ -186,21 +188,30 @@ class Library:
         return None if size is None else Stat(size, None)
 
     async def resolve(
-        self, location: FileAtUrl, delegate: Delegate | None = None, *, ttl_seconds: float | None = None
+        self,
+        location: FileAtUrl,
+        delegate: Delegate | None = None,
+        *,
+        ttl_seconds: float | None = None,
+        is_trial: bool = False,
     ) -> Resolution:
         """The current version of a URL, as upstream reports it to this client.
 
         `delegate` replaces the usual one, for example if another node asks this node as a delegate. `ttl_seconds`
-        replaces `--tag-ttl`.
+        replaces `--tag-ttl`. The result of a trial, or of a request with headers, may not be what other clients get. So
+        it is not stored, and involves no other node.
         """
+        is_trial = is_trial or bool(location.headers)
         name = Name.of_url(location.url)
         replaced = self._reader.replaced
         signature = (location.url if self._checks_signatures else "any") if is_signed(location.url) else None
-        is_personal = location.authorization is not None or (signature is not None and self._checks_signatures)
+        is_personal = (
+            is_trial or location.authorization is not None or (signature is not None and self._checks_signatures)
+        )
 
         async def ask_upstream() -> Resolution:
             is_restless = replaced.is_restless(name)
-            stat = await self._sources.upstream.stat(location)
+            stat = _by_cache_control(location, await self._sources.upstream.stat(location))
             found = Resolution(
                 stat.size,
                 media_type=stat.media_type,
@@ -209,8 +220,10 @@ class Library:
                 last_modified=stat.last_modified,
                 ranged=stat.ranged,
                 encoding=stat.encoding,
+                headers=stat.headers,
             )
-            if (key := await self.key_of(location, found)) is not None:
+            # The key of a trial would take a fingerprint of headers that may not matter.
+            if not is_trial and (key := await self.key_of(location, found)) is not None:
                 replaced.discard(key)
             return found
 
@@ -223,9 +236,10 @@ class Library:
             location,
             ask_upstream,
             delegate=NoDelegate() if is_personal or replaced.is_restless(name) else delegate or self._sources.delegate,
-            credential=repr((location.authorization, signature)) if is_personal or signature else None,
+            credential=repr((location.credential, signature, is_trial)) if is_personal or signature else None,
             usable=is_current,
             ttl_seconds=ttl_seconds,
+            is_stored=not is_trial,
         )
 
     async def find_version(self, location: FileAtUrl, version: Resolution, key: ContentKey | None) -> Found:
@@ -337,7 +351,21 @@ class Library:
             await self.cache.transit.wait_if_kept(found.entry)
 
 
+def _by_cache_control(location: FileAtUrl, stat: Stat) -> Stat:
+    """What upstream has reported of a file, without the validator if it must not be cached."""
+    if digest_in_path(location.url) is not None:  # A layer never changes, whatever its store says about the URL.
+        return replace(stat, headers=tuple(field for field in stat.headers if field[0] != "cache-control"))
+    is_shared = location.credential is None and not (stat.validator is not None and stat.validator.is_unique)
+    return stat if may_be_stored(stat.headers, is_shared=is_shared) else replace(stat, validator=None)
+
+
 def _stat_of(version: Resolution) -> Stat:
     return Stat(
-        version.size, version.validator, version.media_type, version.ranged, version.last_modified, version.encoding
+        version.size,
+        version.validator,
+        version.media_type,
+        version.ranged,
+        version.last_modified,
+        version.encoding,
+        version.headers,
     )

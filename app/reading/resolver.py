@@ -7,7 +7,9 @@ The names of kept content have a second resolution, that of the complete version
 
 import time
 from collections.abc import Awaitable, Callable, Hashable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 
 from aiocache import SimpleMemoryCache
 
@@ -15,6 +17,7 @@ from app.cache import advertised
 from app.cache.advertised import HeldListener
 from app.cache.table import NameTable
 from app.concurrency.single_flight import SingleFlight
+from app.content.file_headers import fresh_seconds
 from app.content.keyed_hash import KeyedHash
 from app.content.names import Name, Resolution
 from app.content.source import Catalogue, Delegate, Named
@@ -30,6 +33,11 @@ async def _always(_resolution: Resolution) -> bool:
 
 async def _never(_resolution: Resolution) -> bool:
     return False
+
+
+def _names_a_version(found: Resolution) -> bool:
+    """Files without a validator are not cached, so their resolution would be useless."""
+    return found.digest is not None or found.validator is not None
 
 
 class Resolver:
@@ -82,6 +90,7 @@ class Resolver:
         credential: str | None = None,
         usable: Usable = _always,
         ttl_seconds: float | None = None,
+        is_stored: bool = True,
     ) -> Resolution:
         """A resolution of `name` that upstream gave to this credential within the time to live.
 
@@ -92,7 +101,8 @@ class Resolver:
             delegate: the nodes to ask first. They do not get the client's `Authorization`.
             credential: identifies all that `ask_upstream` presents; None for an anonymous request.
             usable: checks the resolution of other nodes.
-            ttl_seconds: replaces `--tag-ttl`.
+            ttl_seconds: replaces `--tag-ttl`. A file's `Cache-Control` may shorten both.
+            is_stored: whether the result becomes the last known one of `name`.
         """
         seconds = self.ttl_seconds if ttl_seconds is None else ttl_seconds
         if credential is not None:
@@ -102,12 +112,14 @@ class Resolver:
         if found is not None and found.seen_at > since:
             return found
 
+        remember = partial(self._remember, name, credential=credential, seconds=seconds, is_stored=is_stored)
+
         async def from_nodes() -> Resolution | None:
             # Older versions of peerd also answer with what they remember, if their upstream fails.
             found = await delegate.resolve(name, location)
             if found is None or found.seen_at < since or not await usable(found):
                 return None
-            return await self._remember(name, found, credential, seconds)
+            return await remember(found)
 
         async def from_upstream() -> Resolution:
             try:
@@ -118,7 +130,7 @@ class Resolver:
                         await self._keep(Name.of_deleted(name), known)
                     await self.forget(name)
                 raise
-            return await self._remember(name, replace(found, seen_at=self._clock()), credential, seconds)
+            return await remember(replace(found, seen_at=self._clock()))
 
         request = name, location, credential
         found = await self._asking_nodes.ask((*request, delegate), from_nodes) if self._trusts_nodes else None
@@ -148,6 +160,27 @@ class Resolver:
     async def note(self, name: Name, found: Resolution) -> None:
         """Store and advertise a resolution that this node has found out in another way than by `resolve`."""
         await self._keep(name, replace(found, seen_at=self._clock()))
+
+    async def store(self, name: Name, found: Resolution) -> None:
+        """Store and advertise what upstream has answered, unless nearly the same is stored."""
+        if not _names_a_version(found):
+            return
+        known = self._table.get(name)
+        if known is None or known != found or found.seen_at - known.seen_at > self.ttl_seconds:
+            await self._keep(name, found)
+            if (record := found.headers_record) is not None:
+                await self._keep(Name.of_headers(name), record)
+
+    async def with_headers(self, name: Name, found: Resolution) -> Resolution:
+        """A file's `last_known` resolution, with the headers that this or another node has stored for that version."""
+        of_headers = Name.of_headers(name)
+        for record in await self.known(of_headers, Name.of_kept(of_headers)):
+            if record.agrees_with(found):
+                if self.remembered(of_headers) is None:  # It must last as long as the resolution.
+                    await self._keep(of_headers, record)
+                with suppress(ValueError):
+                    return found.with_headers_of(record)
+        return found
 
     async def known(self, *names: Name) -> list[Resolution]:
         """The resolutions that this node, its containerd and other nodes have for these names, the newest first."""
@@ -179,8 +212,9 @@ class Resolver:
     async def forget(self, name: Name) -> None:
         """Delete the resolution of a name that upstream does not know any more."""
         await self.expire(name)
-        if self._table.forget(name):
-            self._listener.gone([advertised.name(name.identity)])
+        for one in (name, Name.of_headers(name)):
+            if self._table.forget(one):
+                self._listener.gone([advertised.name(one.identity)])
 
     async def expire(self, name: Name) -> None:
         """Ask upstream at the next request. The stored resolution remains."""
@@ -190,14 +224,14 @@ class Resolver:
         """The cache key for a credential, which does not reveal it."""
         return "" if credential is None else self._hash.of(credential).hex()
 
-    async def _remember(self, name: Name, found: Resolution, credential: str | None, seconds: float) -> Resolution:
-        # Files without a validator are not cached, so their resolution would be useless.
-        if found.digest is not None or found.validator is not None:
-            known = self._table.get(name)
-            if known is None or known != found or found.seen_at - known.seen_at > self.ttl_seconds:
-                await self._keep(name, found)
-            if (left := seconds - self.age_seconds(found)) > 0:  # aiocache takes 0 for no limit.
-                await self._fresh.set(self._for(credential), found, ttl=left, namespace=name.identity)
+    async def _remember(
+        self, name: Name, found: Resolution, *, credential: str | None, seconds: float, is_stored: bool
+    ) -> Resolution:
+        if is_stored:
+            await self.store(name, found)
+        left = min(seconds, fresh_seconds(found.headers)) - self.age_seconds(found)
+        if _names_a_version(found) and left > 0:  # aiocache takes 0 for no limit.
+            await self._fresh.set(self._for(credential), found, ttl=left, namespace=name.identity)
         return found
 
     async def _keep(self, name: Name, found: Resolution) -> None:

@@ -8,6 +8,7 @@ from fastapi import Request
 from starlette.responses import Response
 
 from app.consent.access import Access
+from app.content import file_headers
 from app.content.location import FileAtUrl
 from app.content.url_digest import digest_in_url
 from app.errors import RangeNotSatisfiable
@@ -38,11 +39,14 @@ async def get_file(request: Request, *, authorization: str | None, **asked: Unpa
     """The file at a URL; see openapi/peerd.yaml."""
     node = node_of(request)
     url = upstream_url(request.scope["raw_path"], request.scope["query_string"])
-    # Azure Storage refuses a token without the version of its API, and prefers its own header for ranges.
     version = request.headers.get("x-ms-version", "")
-    headers = (("x-ms-version", version),) if _AZURE_VERSION.fullmatch(version) else ()
     location = FileAtUrl(
-        url, digest_in_url(url, registry_hosts=node.access.registry_hosts), authorization, headers=headers
+        url,
+        digest_in_url(url, registry_hosts=node.access.registry_hosts),
+        authorization,
+        headers=file_headers.of_request(request.scope["headers"]),
+        azure_version=version if _AZURE_VERSION.fullmatch(version) else None,
+        user_agent=request.headers.get("User-Agent"),
     )
     if is_overlaybd(request.scope["headers"]):
         found = await _find_for_overlaybd(node, location)
@@ -52,7 +56,7 @@ async def get_file(request: Request, *, authorization: str | None, **asked: Unpa
     if found.content.stat.size == 0 and request.method == "GET" and "x-ms-range" in request.headers:
         raise RangeNotSatisfiable(0)  # Azure's SDKs recognise an empty blob by this.
     asked["range_"] = request.headers.get("x-ms-range", asked["range_"])
-    return await answer_file(request, found, node.access, asked, {})
+    return await answer_file(request, found, node.access, asked, dict(found.content.stat.headers))
 
 
 async def _find_for_overlaybd(node: Node, location: FileAtUrl) -> Found:

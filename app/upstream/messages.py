@@ -42,7 +42,7 @@ class Hop:
         return (
             self.url.origin,
             self.url.registry,
-            hash(self.authorization),
+            hash((self.authorization, self.url.headers)),
             "/manifests/" in target,
             "/resolve" in target,
         )

@@ -10,10 +10,11 @@ times, with the guard checking each target, and never with a credential for anot
 
 import json
 from collections.abc import Awaitable, Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from cachetools import LRUCache, TTLCache
 
+from app.content.file_headers import Fields
 from app.content.keyed_hash import KeyedHash
 from app.content.location import FileAtUrl, Location, ManifestInRegistry, Requested
 from app.errors import UpstreamUnavailable
@@ -75,10 +76,16 @@ async def ask(
     raise UpstreamUnavailable(f"{hop.url.origin} redirects more than {_REDIRECTS_MAX} times")
 
 
+def headers_of(location: FileAtUrl) -> Fields:
+    """The headers of a client for its URL, spelled so that they replace the node's own."""
+    version = () if location.azure_version is None else (("x-ms-version", location.azure_version),)
+    return *version, *((name.title(), value) for name, value in location.headers)
+
+
 def request_hash(location: Requested) -> bytes:
-    """A keyed hash of a location and its `Authorization`. It includes a URL's query, which may contain a signature."""
+    """A keyed hash of a location and its credentials. It includes a URL's query, which may contain a signature."""
     if isinstance(location, FileAtUrl):
-        place = ["file", location.url]
+        place = ["file", location.url, *map(": ".join, location.headers)]
     else:
         what = f"manifest {location.reference}" if isinstance(location, ManifestInRegistry) else str(location.digest)
         place = [what, normal_registry(location.registry), normal_repository(location.registry, location.repository)]
@@ -94,12 +101,14 @@ class _RedirectEnd:
         hop: its URL, and a credential unless it is the client's.
         needs_client_credential: whether to add the client's credential, which is taken from each request and never
             stored.
+        client_headers: the names of the client's other headers to add, for the same reason.
         sent_range: whether it sent a range of this content.
         until: when to follow the redirects again.
     """
 
     hop: Hop
     needs_client_credential: bool
+    client_headers: frozenset[str]
     sent_range: bool
     until: float
 
@@ -117,7 +126,10 @@ class Locations:
         end = self._ends.get(request_hash(location))
         if end is None or self._clock() >= end.until:
             return None
-        return Hop(end.hop.url, location.authorization) if end.needs_client_credential else end.hop
+        url = end.hop.url
+        if end.client_headers and isinstance(location, FileAtUrl):
+            url = replace(url, headers=tuple(one for one in headers_of(location) if one[0] in end.client_headers))
+        return Hop(url, location.authorization if end.needs_client_credential else end.hop.authorization)
 
     def sent_range(self, location: Location) -> bool:
         """Whether the last request that followed the redirects got a range of this content."""
@@ -146,5 +158,6 @@ class Locations:
         if is_clients and last.authorization != location.authorization:
             return  # This token was obtained with the client's credential, so it must not be kept either.
         until = self._clock() + (_REMEMBERED_SECONDS if last.url == first else _REDIRECT_REMEMBERED_SECONDS)
-        hop = Hop(last.url) if is_clients else last
-        self._ends[request_hash(location)] = _RedirectEnd(hop, is_clients, status == 206, until)
+        names = frozenset(name for name, _ in last.url.headers if isinstance(location, FileAtUrl))
+        hop = Hop(replace(last.url, headers=()) if names else last.url, None if is_clients else last.authorization)
+        self._ends[request_hash(location)] = _RedirectEnd(hop, is_clients, names, status == 206, until)

@@ -20,6 +20,7 @@ from cachetools import FIFOCache
 
 from app.concurrency.followed import Followed
 from app.concurrency.tasks import Tasks
+from app.content import file_headers
 from app.content.byte_range import ByteRange
 from app.content.digest import Digest
 from app.content.location import BlobInRegistry, FileAtUrl, Location, ManifestInRegistry, Requested
@@ -46,7 +47,7 @@ from app.upstream.policy.dns import Lookups, Resolve, resolve
 from app.upstream.policy.guard import Guard
 from app.upstream.policy.trust import Trust
 from app.upstream.policy.url import RegistryAt, UpstreamUrl
-from app.upstream.redirects import Locations, ask, request_hash
+from app.upstream.redirects import Locations, ask, headers_of, request_hash
 from app.upstream.registry import Registry
 from app.upstream.retry import RetryBudget, RetryPolicy
 from app.upstream.transport.async_client import ControlClient, GuardedTransport
@@ -162,12 +163,22 @@ class UpstreamSource:
 
         `client_only`: use only the client's credential, never this node's, and ignore remembered 404 responses.
         """
+        answers: list[Answer] = []
+
+        async def peek(hop: Hop, headers: Mapping[str, str]) -> Answer:
+            answers.append(answer := await self._client.peek(hop, headers))
+            return answer
 
         async def ask_for(headers: Mapping[str, str]) -> Answer:
-            send = sending(self._client.peek, headers)
-            return await self._ask(location, send, self._retries.begin(), client_only=client_only)
+            return await self._ask(location, sending(peek, headers), self._retries.begin(), client_only=client_only)
 
-        probe = partial(probe_file, ask_for, str(location))
+        async def probe() -> Stat:
+            stat = await probe_file(ask_for, str(location))
+            if not isinstance(location, FileAtUrl):
+                return stat
+            redirects = (one.headers for one in answers if 300 <= one.status < 400)
+            return replace(stat, headers=file_headers.of_response(answers[-1].headers, redirects))
+
         if client_only:
             return await probe()
         return await self._gates.unless_failed(request_hash(location), ContentUnknown, probe)
@@ -370,7 +381,7 @@ class UpstreamSource:
 
     def _file_url(self, location: FileAtUrl) -> UpstreamUrl:
         """A client's URL. At a listed registry, it has the TLS settings that this registry has on `/v2`."""
-        url = replace(self._guard.url(location.url), headers=location.headers)
+        url = replace(self._guard.url(location.url), headers=headers_of(location))
         if (name := self._names.name_at(url.origin)) is None:
             return url
         return replace(url, registry=RegistryAt(name, url.origin, is_pull=is_blob_url(location.url)))

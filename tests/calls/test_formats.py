@@ -370,6 +370,18 @@ async def test_tag_is_resolved_by_other_nodes() -> None:
     )
 
 
+async def test_headers_of_a_file_are_sent_only_on_request() -> None:
+    found = Resolution(2, headers=(("vary", "accept"),))
+    client = Answering(found.to_json(with_headers=True).encode())
+    agreed = await NameDelegate(roster_of(100, "abcd"), client).resolve(Name("abcd"), FileAtUrl("http://a.test/b"))
+    assert agreed is not None
+    assert agreed.headers == found.headers
+    question = {"file": "http://a.test/b", "hops": 2, "enclose": True, "waits": True}
+    assert client.asked[0] == ("/resolve", {**question, "headers": True})
+    routes = NameRoutes(Mock(resolve=AsyncMock(return_value=found)), Mock(), [], Mock(), Mock()).routes
+    assert b"headers" not in await answer_to(routes, "POST", "/resolve", question)
+
+
 async def test_home_is_asked_whether_a_blob_is_public() -> None:
     client = Answering(b"1000")
     delegate = NameDelegate(roster_of(4, str(DIGEST)), client)

@@ -37,6 +37,8 @@ def test_released_nodes_can_read_the_resolution_of_a_plain_file() -> None:
         {"size": -1},
         {"digest": "sha256:short"},
         {"media_type": "a\r\nSet-Cookie: b"},
+        {"headers": [["link", "a\r\nSet-Cookie: b"]]},
+        {"headers": [["link", "a\n"]]},
         {"validator": {"etag": "a\nb", "last_modified": None, "size": None}},
         {"ranged": 1},
         {"seen_at": "1"},

@@ -5,6 +5,7 @@ import json
 import pytest
 
 from app.content.digest import Digest
+from app.content.file_headers import credential_of
 from app.content.key import ContentKey, common_name
 from app.content.names import Name, Resolution
 from app.content.validator import Validator
@@ -75,6 +76,8 @@ def test_name_of_each_constructor() -> None:
         "of_kept": Name.of_kept(Name("tag")),
         "of_copy": Name.of_copy("url:1"),
         "of_url": Name.of_url("https://Files.Test/a?b=1&sv=2&sig=3"),
+        "of_variant": Name.of_variant(Name("url"), "fingerprint"),
+        "of_headers": Name.of_headers(Name("url")),
     }
     assert names.keys() == constructors_of(Name)
     assert {constructor: name.identity for constructor, name in names.items()} == {
@@ -86,7 +89,25 @@ def test_name_of_each_constructor() -> None:
         "of_kept": "1f822222c51f4d0988981b7019f1b76056fabf8b21ebf9720e52d8b1efbe7e66",
         "of_copy": "1d17504fa0c4f6b8080fe0dab5773fb9498d23a1ad285b77b3505d01b29c8599",
         "of_url": "7613c4adeb1245b3806d9a2bdc4b07634d0c53a1e19f9ebce67ef84dc938ad1e",
+        "of_variant": "43957f27c64f878803020041354cca42f3664d342522bbd7c6d101704b097a52",
+        "of_headers": "0a480168bf2ee0864bfec1af70e479e5f313b7b85f2d091e2b84f84f0d7eb2fe",
     }
+
+
+def test_text_of_a_credential() -> None:
+    assert credential_of("Basic a", ()) == "Basic a"
+    assert credential_of("Basic a", (("b", "1"), ("c", "2"))) == "Basic a\nb: 1\nc: 2"
+    assert credential_of(None, (("b", "1"),)) == "\nb: 1"
+
+
+def test_headers_of_a_file_add_no_field_unless_requested() -> None:
+    plain = Resolution(5, validator=ETAG)
+    found = Resolution(5, validator=ETAG, headers=(("vary", "accept"), ("x-user", "a")))
+    assert found.to_json() == plain.to_json()
+    assert json.loads(found.to_json(with_headers=True))["headers"] == [["vary", "accept"], ["x-user", "a"]]
+    record = Resolution(5, media_type='[["vary", "accept"]]', validator=ETAG)
+    assert found.headers_record == record
+    assert plain.with_headers_of(record).headers == (("vary", "accept"),)
 
 
 def test_private_name_at_a_hub() -> None:

@@ -73,7 +73,7 @@ class Detours:
 
     async def unless_failed(self, location: FileAtUrl, find: Callable[[FileAtUrl], Awaitable[T]]) -> T:
         """Find a file, or raise the error of a recent attempt that got no answer from upstream."""
-        request = self._hash.of(repr((location.url, location.authorization)))
+        request = self._hash.of(repr((location.url, location.credential)))
         if (failure := self._failures.get(request)) is not None:
             raise anew(failure)
         try:

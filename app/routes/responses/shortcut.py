@@ -2,7 +2,7 @@
 
 Clients that read a layer or a file in ranges request the same target again and again, and FastAPI's routing costs
 several times as much as sending a cached range. So a route that has found content calls `remember`, which stores how to
-respond: a *plan*. For one second, the plan covers GET requests for the same target with the same credential, and the
+respond: a *plan*. For one second, the plan covers GET requests for the same target with the same headers, and the
 ASGI middleware `in_front_of` responds to them.
 
 Requests with a condition, with several ranges or an unsatisfiable one, and HEAD always use the route. So does the first
@@ -23,6 +23,7 @@ from starlette.responses import Response
 
 from app.cache.entry import Entry
 from app.cache.open_file import OpenFile
+from app.content.file_headers import is_for_upstream
 from app.ending import Ending
 from app.errors import PeerdError
 from app.observability.metrics import Metrics
@@ -30,7 +31,7 @@ from app.observability.request import CORRELATION_ID
 from app.observability.transfers import Kind, Transfers
 from app.reading.manifests import FoundManifest
 from app.reading.reader import Reader
-from app.routes.responses.clients import LIBRARY_HEADER, Headers
+from app.routes.responses.clients import Headers
 from app.routes.responses.http_range import parse_range
 from app.routes.responses.sending import CACHE_STATUS, FoundContent
 from app.server.messages import App, BodyBrokenOff, Send, send_slice
@@ -55,8 +56,8 @@ _NOT_COVERED = frozenset(
         b"upgrade",
     )
 )
-# A plan covers only requests in which these headers are the same.
-_CLIENT = frozenset((b"authorization", b"oci-namespace", b"user-agent", LIBRARY_HEADER))
+# A plan covers only requests in which these headers are the same, and all others that may go to upstream.
+_CLIENT = frozenset((b"authorization", b"user-agent"))
 _CACHE_STATUS = {kind: text.encode() for kind, text in CACHE_STATUS.items()}
 
 
@@ -115,7 +116,7 @@ class Shortcut:
             file = entry.file()
         except OSError:  # The route meets the same error, and reports it.
             return
-        client = frozenset(pair for pair in request.scope["headers"] if pair[0] in _CLIENT)
+        client = frozenset(pair for pair in request.scope["headers"] if _is_about_client(pair[0]))
         plan = self._plans[target] = _Plan(content, entry, file, lines, kind, client)
         asyncio.get_running_loop().call_later(PLAN_SECONDS, self._forget, target, plan)
 
@@ -136,7 +137,7 @@ class Shortcut:
                 return None
             if name == b"range" and plan.kind != "manifest":
                 range_ = pair[1]
-            elif name in _CLIENT:
+            elif _is_about_client(name):
                 client.append(pair)
         if frozenset(client) != plan.client or len(client) != len(plan.client):  # The route refuses repeated headers.
             return None
@@ -213,6 +214,10 @@ class Shortcut:
             self._reader.release(entry, held, is_unreadable=is_unreadable)
             self._transfers.end(transfer, ending)
         return status
+
+
+def _is_about_client(name: bytes) -> bool:
+    return name in _CLIENT or is_for_upstream(name)
 
 
 def _target(scope: Mapping[str, Any]) -> bytes:

@@ -20,6 +20,7 @@ from functools import lru_cache
 from ipaddress import IPv4Network, IPv6Network, ip_network
 from typing import Self
 
+from app.content.file_headers import for_other_origin
 from app.errors import BadRequest, UpstreamForbidden, UpstreamUnavailable
 from app.settings.values import split_host_port
 from app.upstream.policy.addresses import is_allowed_by_name, is_private, is_public
@@ -212,7 +213,9 @@ class Guard:
                 raise UpstreamUnavailable(f"{url.origin} redirects to an invalid URL: {error}") from error
             if target.origin == url.origin:
                 target = replace(target, referrer=url.referrer, headers=url.headers)
-            elif by_registry and self._policy_for(url).is_registry(url.origin) and not self.is_listed(target):
+            elif not by_registry:
+                target = replace(target, headers=for_other_origin(url.headers))
+            elif self._policy_for(url).is_registry(url.origin) and not self.is_listed(target):
                 target = replace(target, referrer=url.origin)
             return self._checked(target)
 

@@ -85,7 +85,7 @@ class UpstreamUrl:
             The URL's own origin if one of containerd's mirror files names it.
         registry: the registry whose API this URL belongs to, or that led to it by redirects or as its token server.
             Its TLS settings apply (see `trust`). None for a client's URL at any other host.
-        headers: further headers of each request. Only redirects within the origin keep them.
+        headers: further headers of each request. A redirect to another origin keeps none that may be secret.
     """
 
     origin: Origin

@@ -1,0 +1,153 @@
+"""Decides which headers pass between a client of `/blobs` and upstream, and what they mean for a shared cache. Pure.
+
+No list can name all headers that carry a token or select a file. So a header passes unless it is known not to be for
+the other side, and each one that a client sends may be a credential. `app.consent.variants` finds out whether they
+matter.
+"""
+
+import math
+import re
+from collections.abc import Iterable, Mapping
+from functools import lru_cache
+
+Fields = tuple[tuple[str, str], ...]
+"""Headers, sorted by their names, which are in lower case and unique."""
+
+RESPONSE_BYTES_MAX = 8 << 10
+"""Of the headers that a node remembers with a file."""
+
+NAME = r"^[-!#$%&'*+.^_`|~0-9a-z]+$"
+VALUE = r"^[\t\x20-\x7e\x80-\xff]*$"
+"""Patterns for a valid header (RFC 9110, sections 5.1 and 5.5)."""
+
+
+def _names(*groups: str) -> re.Pattern[str]:
+    """Matches the names in these texts, in which `*` stands for any characters."""
+    return re.compile("|".join(" ".join(groups).split()).replace("*", ".*"))
+
+
+# RFC 9110, section 7.6.1
+_OF_THE_CONNECTION = "connection keep-alive proxy-* te trailer transfer-encoding upgrade http2-settings content-length"
+_NOT_FOR_UPSTREAM = _names(
+    _OF_THE_CONNECTION,
+    # The node answers these itself, and asks upstream for other ranges.
+    "host expect range if-* x-ms-range* accept-encoding want-* cache-control pragma priority x-ms-peerd-*",
+    # `FileAtUrl` has fields for these.
+    "authorization user-agent x-ms-version",
+    # Upstream may trust them because they come from a node.
+    "via forwarded x-forwarded-* x-real-ip x-original-* x-rewrite-url x-http-method* x-method-override",
+    # Tracing. Most differ in each request. One that is missing here costs requests or copies, but no wrong byte.
+    "traceparent tracestate baggage b3 x-b3-* uber-trace-id sentry-trace x-datadog-* x-amzn-trace-id x-envoy-* l5d-*",
+    "x-cloud-trace-context x-request-id x-correlation-id amz-sdk-* x-goog-api-client x-goog-gcs-idempotency-token",
+    "x-ms-date x-ms-client-request-id x-ms-return-client-request-id",
+    # A browser describes its relation to the node.
+    "sec-* upgrade-insecure-requests",
+)
+_NOT_FOR_CLIENTS = _names(
+    _OF_THE_CONNECTION,
+    # The node sets these itself.
+    "accept-ranges content-range content-type content-encoding etag last-modified date age server cache-status",
+    "docker-* x-ms-peerd-*",
+    # They describe only the response with which the node has asked for the size.
+    "content-md5 content-digest x-ms-content-crc64 x-amz-checksum-* x-ms-client-request-id location retry-after",
+    # They would apply to the node's address, which all upstreams and the API share, or instruct a proxy before it.
+    "set-cookie* *authenticat* access-control-* strict-transport-security alt-svc clear-site-data service-worker-*",
+    "nel report-to reporting-endpoints x-accel-* x-sendfile",
+)
+_PREFERENCES = frozenset({"accept", "accept-charset", "accept-language", "user-agent"})
+_MAX_AGE = re.compile(r"[0-9]{1,10}")
+
+
+@lru_cache(256)
+def is_for_upstream(name: bytes) -> bool:
+    """Whether a request's header, in lower case, belongs in `FileAtUrl.headers`."""
+    return _NOT_FOR_UPSTREAM.fullmatch(name.decode("latin-1")) is None
+
+
+def of_request(lines: Iterable[tuple[bytes, bytes]]) -> Fields:
+    """Those of a client's headers that go to upstream. The names in `lines` are in lower case."""
+    sent: dict[str, str] = {}
+    for line_name, line_value in lines:
+        name, value = line_name.decode("latin-1"), line_value.decode("latin-1").strip(" \t")
+        sent[name] = f"{sent[name]}{'; ' if name == 'cookie' else ', '}{value}" if name in sent else value
+    dropped = _members(sent.get("connection", ""))
+    if sent.get("accept") == "*/*":  # The same as none (RFC 9110, section 12.5.1).
+        dropped.add("accept")
+    if "sec-fetch-site" in sent:  # A browser adds the cookies of all programs at the node's address.
+        dropped.add("cookie")
+    return tuple(sorted(one for one in sent.items() if one[0] not in dropped and is_for_upstream(one[0].encode())))
+
+
+def for_other_origin(fields: Fields) -> Fields:
+    """Those of a request's headers that follow a redirect to another server, because they are never secret."""
+    return tuple(field for field in fields if field[0].lower() in _PREFERENCES)
+
+
+def credential_of(authorization: str | None, fields: Fields) -> str | None:
+    """One text for all in a request that may be a credential. It is hashed, and must not change."""
+    if not fields:
+        return authorization
+    return "\n".join((authorization or "", *(f"{name}: {value}" for name, value in fields)))
+
+
+def of_response(headers: Mapping[str, str], redirects: Iterable[Mapping[str, str]] = ()) -> Fields:
+    """Those of upstream's headers that go to clients. `Vary` also has that of the redirects which led to the file."""
+    sent = {name.lower(): value for name, value in headers.items()}
+    varying = {name for one in (headers, *redirects) for name in _members(one.get("Vary", ""))} - {"accept-encoding"}
+    sent["vary"] = ", ".join(sorted(varying))
+    dropped = _members(sent.get("connection", ""))
+    passed, room = [], RESPONSE_BYTES_MAX
+    for name, value in sorted(sent.items(), key=lambda field: len(field[1])):
+        is_valid = re.fullmatch(NAME, name) and re.fullmatch(VALUE, value)
+        if value and is_valid and name not in dropped and not _NOT_FOR_CLIENTS.fullmatch(name):
+            room -= len(name) + len(value)
+            if room >= 0 or name in ("vary", "cache-control"):
+                passed.append((name, value))
+    return tuple(sorted(passed))
+
+
+def lasting(fields: Fields) -> Fields:
+    """Those of a response's headers that are stored for an outage. Others may be about the client that got them."""
+    return tuple(field for field in fields if field[0] == "vary" or field[0].startswith("content-"))
+
+
+def varies_by(response: Fields) -> set[str]:
+    """The names of the request's headers that have selected a response (RFC 9111, section 4.1)."""
+    return _members(dict(response).get("vary", ""))
+
+
+def is_selected_by(response: Fields, request: Fields) -> bool:
+    """Whether a response says that it depends on any of a request's headers.
+
+    `User-Agent` does not count. Many servers name it only because they do not compress for some browsers.
+    """
+    return not (varies_by(response) - {"user-agent"}).isdisjoint(name for name, _ in request)
+
+
+def is_private(response: Fields) -> bool:
+    """Whether a response says that it is for a single user. With a value, that directive is only about some headers."""
+    return _directives(response).get("private") == ""
+
+
+def may_be_stored(response: Fields, *, is_shared: bool) -> bool:
+    """RFC 9111, section 3. `is_shared`: whether clients could get the copy to which upstream sends other bytes."""
+    is_forbidden = "no-store" in _directives(response) or "*" in varies_by(response)
+    return not (is_forbidden or (is_shared and is_private(response)))
+
+
+def fresh_seconds(response: Fields) -> float:
+    """How long upstream allows a response to be reused without a new request (RFC 9111, section 4.2.1)."""
+    directives = _directives(response)
+    if directives.get("no-cache") == "":
+        return 0.0
+    seconds = directives.get("s-maxage", directives.get("max-age", ""))
+    return float(seconds) if _MAX_AGE.fullmatch(seconds) else math.inf
+
+
+def _directives(response: Fields) -> dict[str, str]:
+    parts = (member.partition("=") for member in _members(dict(response).get("cache-control", "")))
+    return {name: value.strip('"') for name, _, value in parts}
+
+
+def _members(value: str) -> set[str]:
+    return {member.strip().lower() for member in value.split(",")} - {""}
