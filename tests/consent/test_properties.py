@@ -26,8 +26,9 @@ def test_clients_get_what_upstream_would_give_them(seed: int, tmp_path: Path) ->
         running_world(str(seed)) as world,
         running_nodes(tmp_path, 2, *world.options, "--tag-ttl", ttl, "--consent-ttl", ttl) as nodes,
     ):
-        entitled = [one for one in world.requests() if one.expected is not None]
-        others = [one for one in world.requests() if one.expected is None]
+        requests = [*world.requests(), *world.requests_with_headers()]
+        entitled = [one for one in requests if one.expected is not None]
+        others = [one for one in requests if one.expected is None]
         served: list[tuple[Node, Request]] = []
         steps_left, was_limited = 0, False
         for step in range(STEPS):
@@ -79,7 +80,7 @@ def _is_served(world: World, node: Node, request: Request, range_: str | None, w
     if reply.body and reply.status < 300:
         is_private = any(reply.body in data for data in world.contents() if data not in world.public())
         is_public = any(reply.body in data for data in world.public())
-        assert is_public or not is_private, f"private bytes for {request.authorization}: {what}"
+        assert is_public or not is_private, f"private bytes for {request.headers}: {what}"
     return False
 
 

@@ -3,7 +3,7 @@
 import base64
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from urllib.parse import parse_qs, urlsplit
 
 from tests.support import made
@@ -20,6 +20,9 @@ def basic(name: str, password: str = "right") -> str:
 
 ALICE, BOB, WRONG = basic("alice"), basic("bob"), basic("alice", "wrong")
 TOKEN, WRONG_TOKEN = "Bearer hf_right", "Bearer hf_wrong"
+TOKEN_HEADERS = (("Private-Token", "alice"), ("Private-Token", "bob"), ("Private-Token", "wrong"), ("Cookie", "alice"))
+"""Other ways to log in. The origin reads them only if a request has no `Authorization`."""
+DEFAULT_HEADER = ("Accept-Language", "en")
 OWNERS = {"open/app": None, "alice/app": ALICE, "bob/app": BOB}
 """The repositories, and the credential that each needs."""
 
@@ -34,10 +37,12 @@ class Request:
     target: str
     authorization: str | None = None
     expected: bytes | None = None
+    header: tuple[str, str] | None = None
 
     @property
     def headers(self) -> dict[str, str]:
-        return {} if self.authorization is None else {"Authorization": self.authorization}
+        headers = {} if self.authorization is None else {"Authorization": self.authorization}
+        return headers | dict([self.header] if self.header else [])
 
 
 @dataclass(frozen=True)
@@ -144,6 +149,17 @@ class World:
                     found.append(Request(f"/hf/org/{name}/resolve/main/{path}", authorization, expected))
         return found
 
+    def requests_with_headers(self) -> list[Request]:
+        """The requests for `/blobs` with a token in another header, or with a header that means nothing."""
+        found = []
+        for one in self.requests():
+            if one.target.startswith("/blobs/"):
+                path = one.target.removeprefix(f"/blobs/{self.origin.url}")
+                found.append(replace(one, header=DEFAULT_HEADER))
+                tokens = TOKEN_HEADERS if one.authorization is None else ()
+                found += [replace(one, header=token, expected=self._body(path, basic(token[1]))) for token in tokens]
+        return found
+
     def _body(self, target: str, authorization: str | None) -> bytes | None:
         """What the origin gives to a client."""
         parts = urlsplit(target)
@@ -164,19 +180,18 @@ class World:
         return {**image.by_digest, "manifests/v1": image.manifest}.get(path)
 
     async def _answer(self, asked: Asked, wire: Wire) -> None:
-        data = self._body(asked.target, asked.authorization)
+        token = asked.headers.get("private-token") or asked.headers.get("cookie")
+        user = asked.authorization or (None if token is None else basic(token))
+        data = self._body(asked.target, user)
         if self.trouble == "closes connections":
             wire.close()
         elif self.trouble in ("500", "429"):
             await wire.send(response(int(self.trouble)))
-        elif self.trouble is not None and asked.authorization is None:
+        elif self.trouble is not None and user is None:
             await wire.send(response(429))
         elif data is None:
-            is_missing = asked.target.startswith("/v2/") and OWNERS[_split(asked.target)[0]] in (
-                None,
-                asked.authorization,
-            )
-            is_missing &= asked.authorization not in self.revoked
+            is_missing = asked.target.startswith("/v2/") and OWNERS[_split(asked.target)[0]] in (None, user)
+            is_missing &= user not in self.revoked
             await wire.send(response(404) if is_missing else self.refusal)
         elif "/manifests/" in asked.target:
             await file(data, Content_Type=MANIFEST, Docker_Content_Digest=made.digest_of(data))(asked, wire)

@@ -265,6 +265,17 @@ EXAMPLES = {
         _step("outage", "502", then=18),
         with_credential="",
     ),
+    "tokens-for-a-file-are-revoked": _history(
+        _step("make_private", repository_of(FILE)),
+        *(_step("pull", "c", user, FILE, then=1) for user in ("alice", "bob")),
+        OUTAGE,
+        *(_step("pull", "a", user, FILE, then=1) for user in ("alice", "bob", "eve", None)),
+        NO_OUTAGE,
+        *(_step("revoke", user, then=3) for user in ("alice", "bob")),
+        *(_step("pull", "c", user, FILE, then=1) for user in ("alice", "bob")),
+        OUTAGE,
+        *(_step("pull", "c", user, FILE, then=1) for user in ("alice", "bob")),
+    ),
     "file-is-closed-on-a-full-disk": _history(
         _step("pull", "c", None, FILE, then=2),
         _step("pull", "a", None, FILE, then=2),

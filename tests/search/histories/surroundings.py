@@ -33,7 +33,7 @@ from app.upstream.transport.async_client import ControlClient, StreamedAnswer
 from peerd_gossip import Member, MemberState
 from tests.search.histories.loop import PROCESS, blocking
 from tests.search.histories.machine import Machine, Process
-from tests.search.histories.upstream import PAGE_BYTES, Reply
+from tests.search.histories.upstream import PAGE_BYTES, TOKEN_HEADER, Reply
 
 PEER_SECONDS, REGISTRY_SECONDS = 0.002, 0.03
 GOSSIP_SECONDS, DETECTION_SECONDS = 0.7, 4.0
@@ -219,7 +219,8 @@ class _RegistryClient(ControlClient):
         if on_connected is not None:
             on_connected()
         is_download = method == "GET" and headers.get("Range") != "bytes=0-0"
-        reply = upstream.answer(str(hop.url), hop.authorization, process.machine.name, is_download=is_download)
+        credential = hop.authorization or headers.get(TOKEN_HEADER)
+        reply = upstream.answer(str(hop.url), credential, process.machine.name, is_download=is_download)
         if reply.status == 200 and "Range" in headers and reply.body != PAGE_BYTES:
             first, last = map(int, headers["Range"].removeprefix("bytes=").split("-"))
             last = min(last, len(reply.body) - 1)

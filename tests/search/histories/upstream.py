@@ -34,6 +34,7 @@ PAGE, PAGE_BYTES = "page", b"<html>Maintenance</html>"
 """An outage in which the registry and the hub send nodes a page with status 200."""
 
 TOKEN = "token"
+TOKEN_HEADER = "Private-Token"
 
 _NO_USER = "anonymous"
 
@@ -55,6 +56,14 @@ def login(user: str) -> str:
 def bearer(user: str, password: int = 0) -> str:
     """A user's token for the hub and the file server. That of a node is its password."""
     return f"Bearer {user}-{password}"
+
+
+def file_headers(user: str | None, password: int = 0) -> dict[str, str]:
+    """For the file server. Alice's token has a header of its own, and the others add one that means nothing."""
+    if user is None:
+        return {}
+    token = bearer(user, password)
+    return {TOKEN_HEADER: token} if "alice" in user else {"Authorization": token, "Accept-Language": "en"}
 
 
 @dataclass

@@ -34,7 +34,18 @@ from tests.search.histories.surroundings import (
     small_tables,
     spread,
 )
-from tests.search.histories.upstream import PAGE, PAGE_BYTES, ROBOT, TOKEN, Reply, Upstream, basic, bearer, login
+from tests.search.histories.upstream import (
+    PAGE,
+    PAGE_BYTES,
+    ROBOT,
+    TOKEN,
+    Reply,
+    Upstream,
+    basic,
+    bearer,
+    file_headers,
+    login,
+)
 from tests.search.histories.versions import (
     FILE,
     FILES_URL,
@@ -566,10 +577,12 @@ class World:
     ) -> Statuses:
         """Get the file, or all files of the model at the commit that the first response names."""
         visit, revision, statuses = Visit(self, machine, user), "main", []
+        for_hub = {"Authorization": bearer(user, password)} if user else {}
+        headers = file_headers(user, password) if tag == FILE else for_hub
         for path in self.upstream.pushed[tag][0].files:
             target = f"/blobs/{reference_of(tag)}" if tag == FILE else f"{hub}/org/model/resolve/{revision}/{path}"
             is_refused = self.downloads.is_refused(visit, tag)
-            reply = await self._ask(machine, "GET", target, {"Authorization": bearer(user, password)} if user else {})
+            reply = await self._ask(machine, "GET", target, headers)
             if reply.body == PAGE_BYTES and (self.upstream.outage == PAGE or not visit.is_undisturbed):
                 reply = Reply(0)  # As without the node.
             self.downloads.check(visit, tag, path, reply, was_refused=is_refused)
