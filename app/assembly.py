@@ -4,7 +4,7 @@ import logging
 import random
 from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import AsyncExitStack, asynccontextmanager, closing
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from socket import socket
 
@@ -39,13 +39,14 @@ from app.pulls.watch import Pulls
 from app.reading.build import Core
 from app.routes.error_responses import answer_error
 from app.routes.node import Node
+from app.routes.pods import as_pod
 from app.routes.responses.mirror_timeout import MirrorTimeout
 from app.routes.responses.shortcut import Shortcut
 from app.server.build import Listeners
 from app.server.certificates import Certificates
 from app.server.handover import Handover, Inherited
 from app.server.messages import App
-from app.server.restricted import hubs_only, operations_only
+from app.server.restricted import operations_only, pods_only
 from app.server.sockets import bound, listening
 from app.settings import Settings
 from app.swarm.advertiser import Advertiser
@@ -87,18 +88,19 @@ async def running(
         sockets = stack.enter_context(listening(settings, inherited))
         listeners = await stack.enter_async_context(Listeners(sockets, settings.drain_timeout))
         base = await _open(settings, environ, sockets.get("peer"), stack)
-        node, for_peers = await _build(settings, base, stack, recent_errors, read_labels, Release.of(environ))
+        node, seen_by_pods, for_peers = await _build(
+            settings, base, stack, recent_errors, read_labels, Release.of(environ)
+        )
         node.doors |= bound(sockets)
 
         app = application(node)
-        for_clients = node.shortcut.in_front_of(app, answer_error)
-        if (gossip := base.gossip) is not None:
-            for_clients = FirstRequests(for_clients, lambda: gossip.informed_at)
-        logged = RequestLog(for_clients, node=settings.node_name)
+        for_clients = _front(app, node)
+        for_pods = as_pod(_front(app, seen_by_pods), seen_by_pods) if seen_by_pods else None
         stack.push_async_callback(listeners.drain)
         if for_peers is not None:
             await listeners.serve_peers(for_peers, base.certificates)
-        listeners.serve(http=logged, metrics=operations_only(app), hub=hubs_only(logged, node.hubs, settings.hub_allow))
+        hub = pods_only(for_clients, node.hubs, settings.hub_allow, for_pods)
+        listeners.serve(http=for_clients, metrics=operations_only(app), hub=hub)
 
         # Last, when this node can serve: containerd reads the mirror files at its next pull.
         await stack.enter_async_context(kept_mirrors(settings, base.threads.disk))
@@ -112,6 +114,14 @@ async def running(
             base.cache.hand_over()
             handover.send(sockets.values())
         listeners.close(keeps_probes=not handover.is_done)
+
+
+def _front(app: App, node: Node) -> App:
+    """`app` with all that a client's request passes first."""
+    front = node.shortcut.in_front_of(app, answer_error)
+    if (gossip := node.gossip) is not None:
+        front = FirstRequests(front, lambda: gossip.informed_at)
+    return RequestLog(front, node=node.settings.node_name)
 
 
 @dataclass(frozen=True, slots=True)
@@ -173,8 +183,8 @@ async def _build(
     recent_errors: RecentErrors,
     read_labels: ReadLabels | None,
     release: Release | None,
-) -> tuple[Node, App | None]:
-    """Build the parts, from the sources up. Returns what clients use, and the application for other nodes."""
+) -> tuple[Node, Node | None, App | None]:
+    """Build the parts, from the sources up. Returns what clients and pods use, and the application for other nodes."""
     cache = base.cache
     upstream = base.upstream
     gossip = base.gossip
@@ -303,7 +313,10 @@ async def _build(
         doors={"metrics": None, "hub": None, "peer": None, "gossip": gossip.me.gossip_addr if gossip else None},
     )
     calls = [*operations.routes, *keeping.routes, *preparing.routes, *health.routes]
-    return node, cluster.listener(core, consent, hubs, threads, calls) if gossip else None
+    seen_by_pods = None
+    if consent.pod_access is not None:
+        seen_by_pods = replace(node, access=consent.pod_access, shortcut=Shortcut(core.reader, transfers, metrics))
+    return node, seen_by_pods, cluster.listener(core, consent, hubs, threads, calls) if gossip else None
 
 
 def _warn(settings: Settings, metrics: Metrics) -> None:

@@ -156,6 +156,10 @@ class UpstreamForbidden(UpstreamError):
         self.reason = reason
 
 
+class NotForPods(UpstreamForbidden):
+    """A pod's request needs a host that `--pod-hosts` does not list."""
+
+
 class RangeNotSatisfiable(PeerdError):
     """The requested range is outside the content.
 

@@ -33,6 +33,10 @@ info:
     `Basic` the password. This node sends the credential only to that registry. If the registry refuses it, the response has no challenge. Other
     clients get a 404 at once.
 
+    **Pods.** `--hub-addr` serves only the model hubs, and `/v2` and `/blobs` for the hosts of `--pod-hosts`. There, a client gets what
+    upstream gives to its own request, without the node's credential, and no `User-Agent` counts as containerd's or overlaybd's. If a
+    request needs any other host, also after a redirect or for a token, the response is 403.
+
     **Slow registries.** containerd falls back to the registry after an error. If no source makes progress for `--mirror-timeout`, its
     requests for manifests and its first request for a layer therefore fail. All other requests wait until every source has failed,
     as under `/blobs`: skopeo, Podman and CRI-O stay with the server that sent the manifest, and containerd cannot fall back for the later
@@ -1862,7 +1866,7 @@ components:
                 message: "upstream answers 401 for https://ghcr.io/v2/team/app/manifests/v1: it requires another credential"
                 detail: { advice: "send a credential that upstream accepts, or give the node a credential with --registry-auth, which lets every pod pull what it opens" }
     OciDenied:
-      description: The registry responded 403. Only containerd gets this response.
+      description: The registry responded 403, which only containerd gets to see. On `--hub-addr`, a host is not in `--pod-hosts`.
       headers: *oci_error_headers
       content:
         application/json:
@@ -2066,7 +2070,7 @@ components:
         Allow: { $ref: "#/components/headers/Allow" }
       content: *hub_error
     Forbidden:
-      description: Upstream responded 403, or this node may not connect to that host (`--upstream-allow`).
+      description: Upstream responded 403, or this node may not connect to that host (`--upstream-allow`, `--pod-hosts`).
       headers: *common_headers
       content:
         application/problem+json:

@@ -113,6 +113,17 @@ Where it is known
 
 All this is `--consent auto`. `policy` has the differences of `cluster` and `upstream`.
 
+Pods
+----
+
+The clients of `--hub-addr` have a gate of their own for images and files, at which only answers to pods count
+(`Policy.for_pods`). Its locations are `for_pod`, so that `app.upstream` adds nothing of the node's to their requests.
+
+- Rule 1 has no node's credential, and each node asks upstream itself, also about public content. Bytes are shared.
+- A grant to a pod is an ordinary one, with a mark. Without upstream, a pod needs what rules 2 to 5 require, and also
+  that mark for its identity on the very content. An imported image has none, nor has one that only containerd pulled.
+- A refusal is an ordinary one too, whichever gate has seen it.
+
 The modules
 -----------
 

@@ -2,6 +2,7 @@
 
 from contextlib import suppress
 from dataclasses import replace
+from typing import TypeVar
 
 from app.consent.authorities import Lookups, ResolvedFile
 from app.consent.gate import Gate
@@ -23,6 +24,8 @@ from app.observability.labels import Labels
 from app.reading.library import Found, Library
 from app.reading.manifests import FoundManifest, Manifests, by_digest
 from app.upstream import ListPage, UpstreamSource
+
+At = TypeVar("At", bound=Requested | ListInRegistry)
 
 
 class Access:
@@ -60,12 +63,23 @@ class Access:
 
     async def find(self, location: Location) -> Found:
         """Find a blob or file that the client may read. Raises the errors of `Gate.admit`."""
-        found = await self._find(location)
+        found = await self._find(self._as_asked(location))
         if isinstance(location, FileAtUrl) and location.repository is None and found.entry is not None:
             label = Label("file", location.name, found.entry.meta.content_id, found.entry.meta.size)
             admitted = found.content.location  # It lacks the headers that do not matter.
             self._labels.add(label, is_anonymous=isinstance(admitted, FileAtUrl) and admitted.is_anonymous)
+        if self._policy.is_for_pods:  # Its downloads give way to those of containerd.
+            return replace(found, content=replace(found.content, is_background=True))
         return found
+
+    def check_host(self, registry: str) -> None:
+        """Raise NotForPods if the clients are pods, and may not use this registry."""
+        if self._policy.is_for_pods:
+            self._upstream.check_for_pod(registry)
+
+    def _as_asked(self, location: At) -> At:
+        """The location at which upstream is asked for these clients."""
+        return replace(location, for_pod=True) if self._policy.is_for_pods else location
 
     async def _find(self, location: Location) -> Found:
         if not isinstance(location, FileAtUrl):
@@ -121,7 +135,7 @@ class Access:
         self, location: ManifestInRegistry, staleness: Staleness = Staleness.IN_OUTAGE
     ) -> FoundManifest:
         """Find a manifest that the client may read, by tag or digest. Raises the errors of `Gate.admit`."""
-        found = await self._find_manifest(location, staleness)
+        found = await self._find_manifest(self._as_asked(location), staleness)
         repository = full_name(location.registry, location.repository)
         names = [f"{repository}@{found.digest}"]  # This label stays if the tag moves.
         if not isinstance(location.reference, Digest):
@@ -147,8 +161,13 @@ class Access:
         if tag.failure is None:
             found = await self._admitted_manifest(pinned)
         else:
-            # A tag that upstream has just failed to resolve is not worth another request.
-            found = await self._admitted_manifest(replace(pinned, tag=None))
+            try:
+                # A tag that upstream has just failed to resolve is not worth another request.
+                found = await self._admitted_manifest(replace(pinned, tag=None))
+            except PeerdError:
+                if self._policy.is_for_pods:  # The error would show the digest, perhaps of a private image.
+                    raise tag.failure from None
+                raise
             age_seconds = self._library.resolver.age_seconds(tag.resolution)
             self.gate.fallbacks.served_stale("tag", location, age_seconds, tag.failure)
         return replace(found, seen_at=tag.resolution.seen_at)
@@ -165,7 +184,7 @@ class Access:
         """
         self.requests.check_registry(location.registry)
         client_only = location.subject is None or not self._policy.uses_node_credential
-        return await self._upstream.list_page(location, client_only=client_only)
+        return await self._upstream.list_page(self._as_asked(location), client_only=client_only)
 
     async def public_size(self, location: Requested, delegate: Delegate) -> int | None:
         """Answer `Delegate.public_size` for another node. `delegate` are the nodes that this node may ask in turn."""

@@ -41,7 +41,7 @@ class Answers:
         """Content with a digest, with the size for which an identity has consent."""
         if subject.fixed is None or subject.key is None:
             return None
-        if identity == ANONYMOUS and self.policy.uses_records:
+        if identity == ANONYMOUS and self.policy.shares_answers:
             return subject.public_version(self.ledger.record(subject.key))
         granted = self.memory.get(subject, identity, self.ttl_seconds)
         return subject.fixed.with_size(granted.size) if isinstance(granted, Granted) else None
@@ -116,7 +116,8 @@ class Answers:
 
     def reopen(self, subject: Subject[Any]) -> None:
         """Upstream itself has accepted an anonymous request, which ends its refusal in the scope."""
-        self.ledger.record_public(subject.scope, age_seconds=self.memory.age_seconds(subject, ANONYMOUS))
+        if isinstance(self.memory.get(subject, ANONYMOUS), Granted):  # Unless it has refused one since.
+            self.ledger.record_public(subject.scope, age_seconds=self.memory.age_seconds(subject, ANONYMOUS))
 
     async def accept_again(
         self, subject: Subject[T], authority: Authority[T], identity: Identity, version: Version[T]

@@ -159,7 +159,7 @@ class FileAuthority(Authority[ResolvedFile]):
     async def ask(self, identity: Identity) -> Version[ResolvedFile]:
         """See `Authority`. Raises Inconclusive if the identity's headers do not matter."""
         asked = self._asked_by(identity)
-        if self._gate.policy.uses_records:
+        if self._gate.policy.shares_answers:
             resolution = await self._library.resolve(asked)
         else:
             seconds = min(self._library.resolver.ttl_seconds, self._gate.ttl_seconds)

@@ -10,8 +10,9 @@ from app.consent.copies import Copies
 from app.consent.gate import Gate
 from app.consent.holders import HolderCalls, Holders
 from app.consent.ledger import Ledger, Witnesses
+from app.consent.memory import ConsentMemory
 from app.consent.outages import Outages
-from app.consent.policy import POLICIES, Mode
+from app.consent.policy import POLICIES, Mode, Policy
 from app.consent.pulled import PulledImages
 from app.consent.records import Records
 from app.consent.repositories import Repositories
@@ -29,6 +30,7 @@ class Consent:
 
     Attributes:
         access: for clients.
+        pod_access: for the clients of `--hub-addr`; None without `--pod-hosts`.
         own_access: for preheating and for other nodes. This node's own credentials always count there.
         holders: answers other nodes about the access to kept content.
         copies: for `app.keeping`.
@@ -54,14 +56,18 @@ class Consent:
         )
         self.labels = Labels(core.cache.layout, settings.consent)
         ttl = min(settings.tag_ttl, settings.consent_ttl)
-        outages = Outages(upstream.is_down, tasks=tasks, ttl_seconds=ttl, clock=time.monotonic, peer_delay=peer_delay)
-
+        new_outages = partial(
+            Outages, upstream.is_down, tasks=tasks, ttl_seconds=ttl, clock=time.monotonic, peer_delay=peer_delay
+        )
         repositories = Repositories({one.name: one.url for one in settings.registry})
 
-        def gated(mode: Mode) -> Access:
+        ledger = Ledger(self.records, witnesses, self.holders, core.library.fingerprints)
+
+        def gated(policy: Policy, memory: ConsentMemory, outages: Outages) -> Access:
             gate = Gate(
-                POLICIES[mode],
-                Ledger(self.records, witnesses, self.holders, core.library.fingerprints),
+                policy,
+                ledger,
+                memory,
                 outages,
                 delegate=core.sources.delegate,
                 tally=metrics,
@@ -71,8 +77,13 @@ class Consent:
             )
             return Access(gate, outages, core.library, core.manifests, upstream, self.labels, repositories)
 
-        self.access = gated(mode := Mode(settings.consent))
-        self.own_access = gated(Mode.AUTO) if mode is Mode.UPSTREAM else self.access
+        mode = Mode(settings.consent)
+        memory = ConsentMemory(time.monotonic)
+        self.access = self.own_access = gated(POLICIES[mode], memory, new_outages())
+        if mode is Mode.UPSTREAM:
+            self.own_access = gated(POLICIES[Mode.AUTO], ConsentMemory(time.monotonic), self.access.outages)
+        # A host may be down only for pods, for example if it wants a client certificate.
+        self.pod_access = gated(POLICIES[mode].for_pods(), memory, new_outages()) if settings.pod_hosts else None
         self.copies = Copies(self.own_access.requests, POLICIES[mode])
         if settings.keep_file is None:
             self.holders.retire_unlisted()

@@ -1,10 +1,12 @@
-"""What counts while upstream gives no answer: the `Ledger`, or with `--consent upstream` only `RecentAnswers`."""
+"""What counts while upstream gives no answer: the `Ledger`, its `GrantsToPods`, or only `RecentAnswers`."""
 
 from dataclasses import dataclass
 from typing import Any, Protocol
 
 from app.consent.formats import Reach, Report
+from app.consent.ledger import Ledger
 from app.consent.memory import ConsentMemory, Granted
+from app.consent.policy import Policy
 from app.consent.rule import ANONYMOUS, Identity, Verdict
 from app.consent.subject import JUST_NOW, Asked, Subject, Version
 from app.content.key import ContentKey
@@ -33,6 +35,44 @@ class Evidence(Protocol):
         self, subject: Subject[Any], identity: Identity, version: Version[Any], report: Report, *, is_deleted: bool
     ) -> Verdict | None:
         """Whether an identity may read a version without upstream's answer."""
+
+
+def evidence_for(policy: Policy, ledger: Ledger, memory: ConsentMemory, ttl_seconds: float) -> Evidence:
+    """What counts for the gate that has this memory."""
+    if not policy.uses_records:
+        return RecentAnswers(memory, ttl_seconds)
+    return GrantsToPods(ledger) if policy.is_for_pods else ledger
+
+
+@dataclass(frozen=True, slots=True)
+class GrantsToPods(Evidence):
+    """The ledger's verdict counts only if upstream has also given this content to a pod with the same identity."""
+
+    ledger: Ledger
+
+    async def record_grant(
+        self, subject: Subject[Any], identity: Identity, version: Version[Any], asked: Asked = JUST_NOW
+    ) -> None:
+        """What a pod gets, any other client with its identity gets too."""
+        await self.ledger.record_grant(subject, identity, version, asked)
+        await self.ledger.record_pod(subject, identity, version)
+
+    async def record_refusal(
+        self, subject: Subject[Any], identity: Identity, reach: Reach, key: ContentKey | None
+    ) -> None:
+        """See `Evidence`."""
+        await self.ledger.record_refusal(subject, identity, reach, key)
+
+    async def consult(self, subject: Subject[Any], key: ContentKey) -> Report:
+        """See `Evidence`."""
+        return await self.ledger.consult(subject, key)
+
+    async def verdict(
+        self, subject: Subject[Any], identity: Identity, version: Version[Any], report: Report, *, is_deleted: bool
+    ) -> Verdict | None:
+        """See `Evidence`."""
+        verdict = await self.ledger.verdict(subject, identity, version, report, is_deleted=is_deleted)
+        return verdict if verdict and await self.ledger.has_pod(subject, identity, report) else None
 
 
 # ruff: noqa: ARG002 -- the arguments are those of the protocol

@@ -27,6 +27,7 @@ GRANTS_MAX: Final = 64
 """For each content, those that were used last are kept. Every pull with a registry's token adds one."""
 
 _NODE: Final = "node-"
+_POD: Final = "pod-"
 
 ANY_SIGNATURE: Final = "any"
 """With `--consent cluster` all signatures count as one. That must not make the file public for a later `auto`."""
@@ -55,6 +56,11 @@ def copied_in(scope: Name) -> str:
     return f"copied in {scope.identity[:32]}"
 
 
+def pod_with(grantee: str) -> str:
+    """The mark of content that upstream has given to a pod's request with this grantee. Alone, it opens nothing."""
+    return f"{_POD}{grantee}"
+
+
 # Records
 
 
@@ -74,7 +80,7 @@ class Record(BaseModel):
         wants_password: of a scope: whether that refusal asked for `Basic`. Unlike a token, a password stays the same
             between pulls, so it can be recognised during an outage.
         grants: of content: the size that upstream reported, by grantee: PUBLIC, a hash of a scope and an identity,
-            BEFORE_RECORDS, or `node_in`, `opened_in` or `copied_in` a scope.
+            BEFORE_RECORDS, `pod_with` such a hash, or `node_in`, `opened_in` or `copied_in` a scope.
             A page that asks for a login may have status 200, but it has another size than the content.
             Of a scope: the grantees that got some of its content.
         scope: of a private manifest: the identity of its repository, whose record must last as long.
@@ -122,7 +128,8 @@ class Record(BaseModel):
 
     def has_reader(self, scope: Name) -> bool:
         """Whether some credential has got the content."""
-        return bool(self.grants.keys() - {copied_in(scope), opened_in(scope), node_in(scope)})
+        others = self.grants.keys() - {copied_in(scope), opened_in(scope), node_in(scope)}
+        return any(not one.startswith(_POD) for one in others)
 
     # Changes
 

@@ -13,7 +13,7 @@ from typing import Any, TypeVar
 
 from app.concurrency.single_flight import SingleFlight
 from app.consent.answers import Answers
-from app.consent.evidence import Evidence, RecentAnswers
+from app.consent.evidence import evidence_for
 from app.consent.fallbacks import Fallbacks
 from app.consent.ledger import Ledger
 from app.consent.memory import ConsentMemory
@@ -46,6 +46,7 @@ class Gate:
         self,
         policy: Policy,
         ledger: Ledger,
+        memory: ConsentMemory,
         outages: Outages,
         *,
         delegate: Delegate,
@@ -61,8 +62,8 @@ class Gate:
         self._outages = outages
         self._delegate = delegate
         self._metrics = tally
-        self._memory = memory = ConsentMemory(clock)
-        evidence: Evidence = ledger if policy.uses_records else RecentAnswers(memory, ttl_seconds)
+        self._memory = memory
+        evidence = evidence_for(policy, ledger, memory, ttl_seconds)
         self.fallbacks = Fallbacks(evidence, ledger, memory, kept, tally)
         self.answers = Answers(policy, evidence, ledger, memory, self.fallbacks, kept, tally, ttl_seconds, clock)
         self._asking_nodes: SingleFlight[object, int | None] = SingleFlight()
@@ -180,7 +181,7 @@ class Gate:
         """Content with a digest, if a node that has it knows it to be public, or its home, which asks for all nodes."""
         if subject.fixed is None or (key := subject.key) is None:
             return None
-        if not self.policy.uses_records or self.answers.recent_refusal(subject, ANONYMOUS):
+        if not self.policy.shares_answers or self.answers.recent_refusal(subject, ANONYMOUS):
             return None
 
         async def ask() -> int | None:

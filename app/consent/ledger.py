@@ -20,6 +20,7 @@ from app.consent.formats import (
     mark_of,
     node_in,
     opened_in,
+    pod_with,
 )
 from app.consent.grantees import GranteeNames
 from app.consent.holders import Holders
@@ -144,6 +145,11 @@ class Ledger:
         marks = self._records.refusals
         return any(is_refused(marks, one, key, is_deleted=is_deleted) for one in grantees.liable for key in keys)
 
+    async def has_pod(self, subject: Subject[Any], identity: Identity, report: Report) -> bool:
+        """Whether upstream has given the content of a report to a pod with this identity."""
+        grantees = await self._names.of(subject, identity, is_accepted=False)
+        return report.content.grants_to(pod_with(grantees.presented))
+
     def _own_grants(self, key: ContentKey, scope: Name) -> Report:
         """The grants for this node itself, which reports leave out."""
         node = node_in(scope)
@@ -190,6 +196,12 @@ class Ledger:
         # A public file is given to any credential, so one file does not open its repository.
         for repository, grantee in grantees.by_scope(subject)[1:] if shows_access else ():
             self.holders.note_accepted(repository, Note.CLEARED, grantee, age_seconds=asked.age_seconds)
+
+    async def record_pod(self, subject: Subject[Any], identity: Identity, version: Version[Any]) -> None:
+        """Record that the request of `record_grant` was a pod's."""
+        if version.key is not None:
+            grantees = await self._names.of(subject, identity, is_accepted=True)
+            self._grant(version.key, subject.scope, [pod_with(grantees.presented)], None)
 
     def _grant(
         self,

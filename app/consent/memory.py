@@ -31,23 +31,29 @@ Decision = Granted | PeerdError
 
 
 class ConsentMemory:
-    """Upstream's last answer to each request and identity. Beyond `limit`, the oldest are forgotten."""
+    """Upstream's last answer to each request and identity. Beyond `limit`, the oldest are forgotten.
+
+    A pod's request is another one than that of a local client. But a refusal of either ends the consent to both, which
+    would otherwise be recorded again, as if it were the newer answer.
+    """
 
     def __init__(self, clock: Callable[[], float], limit: int = CONSENTS_MAX) -> None:
         self._clock = clock
         self._hash = KeyedHash()
         self._decisions: FIFOCache[bytes, tuple[float, Decision | None]] = FIFOCache(limit)
+        self._overruled_at: FIFOCache[bytes, float] = FIFOCache(limit)
         self._recorded: FIFOCache[bytes, tuple[int, int | None, Within | None]] = FIFOCache(limit)
 
     def request(self, subject: Subject[Any], identity: Identity) -> bytes:
         """Identifies what is requested, and with which identity."""
-        location = subject.location
-        text = location.url if isinstance(location, FileAtUrl) else str(location)
-        return self._key((type(location).__name__, subject.stale_kind, text), identity)
+        return self._request(subject, identity, for_pod=subject.location.for_pod)
 
     def get(self, subject: Subject[Any], identity: Identity, seconds: float = math.inf) -> Decision | None:
         """Upstream's last answer, if it was requested less than `seconds` ago and is no consent that has ended."""
-        requested_at, decision = self._decisions.get(self.request(subject, identity), (0.0, None))
+        request = self.request(subject, identity)
+        requested_at, decision = self._decisions.get(request, (0.0, None))
+        if isinstance(decision, Granted) and requested_at <= self._overruled_at.get(request, -math.inf):
+            return None
         for scope in subject.scopes if isinstance(decision, Granted) else ():
             ended_at, _ = self._decisions.get(self._key(scope.identity, identity), (-math.inf, None))
             if requested_at <= ended_at:
@@ -62,6 +68,8 @@ class ConsentMemory:
     def put(self, subject: Subject[Any], identity: Identity, decision: Decision, *, requested_at: float) -> None:
         """Remember the answer to a request that was sent at `requested_at`, on this memory's clock."""
         self._decisions[self.request(subject, identity)] = requested_at, decision
+        if isinstance(decision, PeerdError):
+            self._overruled_at[self._request(subject, identity, for_pod=not subject.location.for_pod)] = self._clock()
 
     def note_recorded(self, subject: Subject[Any], identity: Identity, size: int | None, revision: int) -> None:
         """Consent for content of this size was added to the records, which had this `revision` before."""
@@ -74,6 +82,11 @@ class ConsentMemory:
     def end_consent(self, scope: Name, identity: Identity) -> None:
         """End all consent that an identity has got in a scope so far."""
         self._decisions[self._key(scope.identity, identity)] = self._clock(), None
+
+    def _request(self, subject: Subject[Any], identity: Identity, *, for_pod: bool) -> bytes:
+        location = subject.location
+        text = location.url if isinstance(location, FileAtUrl) else str(location)
+        return self._key((type(location).__name__, subject.stale_kind, text, for_pod), identity)
 
     def _key(self, what: object, identity: Identity) -> bytes:
         return self._hash.of(repr((what, identity.credential, identity.signature, identity.is_node)))

@@ -1,6 +1,6 @@
-"""What each value of `--consent` means."""
+"""What each value of `--consent` means, and what it means for pods."""
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from enum import StrEnum
 from typing import Final
 
@@ -22,17 +22,20 @@ class Policy:
     Attributes:
         guards_digests: whether a request by digest needs consent. If not, old tags are open in an outage too.
         checks_each_signature: whether upstream must accept each signature of a URL, or one stands for all.
-        uses_records: whether records and other nodes count. If not, only this node's own recent answers do.
+        shares_answers: whether upstream's answer to another gate counts, also to that of another node.
+        uses_records: whether records count in an outage. If not, only this gate's own recent answers do.
         uses_node_credential: whether clients may use `--registry-auth`.
         accepts_any_host: whether a host that no option names can consent to a digest, for bytes that it sends itself.
         asks_anonymously_first: whether that request comes before the client's credential, unless it was refused before.
         repeated_refusals: the answers that are repeated without a request, for `repeat_seconds`. Clients retry at once,
             but new rights should take effect soon.
         repeats_for_names: whether also for a URL or a model, and not only for a digest.
+        is_for_pods: whether the clients are those of `--hub-addr`; see `for_pods`.
     """
 
     guards_digests: bool = True
     checks_each_signature: bool = True
+    shares_answers: bool = True
     uses_records: bool = True
     uses_node_credential: bool = True
     accepts_any_host: bool = True
@@ -40,12 +43,24 @@ class Policy:
     repeated_refusals: type[PeerdError] = PeerdError
     repeat_seconds: float = 2.0
     repeats_for_names: bool = False
+    is_for_pods: bool = False
+
+    def for_pods(self) -> "Policy":
+        """The policy by which a pod gets what upstream gives to its own request. Raises ValueError if none does.
+
+        Even a request without a credential gets more if a node sends it: it may have a client certificate, and go to
+        hosts that pods may not use. So only answers to the requests of pods count.
+        """
+        if not (self.guards_digests and self.checks_each_signature):
+            raise ValueError("this policy gives cached content to clients that upstream would refuse")
+        return replace(self, shares_answers=False, uses_node_credential=False, is_for_pods=True)
 
 
 POLICIES: Final = {
     Mode.AUTO: Policy(),
     Mode.CLUSTER: Policy(guards_digests=False, checks_each_signature=False),
     Mode.UPSTREAM: Policy(
+        shares_answers=False,
         uses_records=False,
         uses_node_credential=False,
         accepts_any_host=False,

@@ -1,6 +1,9 @@
 """Locations of content, taken from clients' requests. `app.upstream` sends requests to them.
 
 They include the clients' credentials, which are held only in memory and do not appear in `repr`.
+
+A location `for_pod` comes from the listener for pods. Upstream is then asked as the pod itself would ask it
+(`app.upstream`), and the answer to another client's request does not stand for it.
 """
 
 from collections.abc import Awaitable, Callable
@@ -26,6 +29,7 @@ class BlobInRegistry:
     digest: Digest
     authorization: str | None = field(default=None, repr=False, compare=False)
     peers_only: bool = False
+    for_pod: bool = False
 
     @property
     def host(self) -> str:
@@ -52,6 +56,7 @@ class ManifestInRegistry:
     tag: str | None = field(default=None, repr=False, compare=False)
     peers_only: bool = False
     on_refusal: Callable[[], Awaitable[None]] | None = field(default=None, repr=False, compare=False)
+    for_pod: bool = False
 
     @property
     def host(self) -> str:
@@ -75,6 +80,7 @@ class ListInRegistry:
     subject: Digest | None
     query: str = field(default="", repr=False)
     authorization: str | None = field(default=None, repr=False, compare=False)
+    for_pod: bool = False
 
     @property
     def path(self) -> str:
@@ -109,6 +115,7 @@ class FileAtUrl:
     headers: Fields = field(default=(), repr=False)
     azure_version: str | None = field(default=None, compare=False)
     user_agent: str | None = field(default=None, compare=False)
+    for_pod: bool = False
 
     @property
     def credential(self) -> str | None:

@@ -205,9 +205,9 @@ class Library:
         name = Name.of_url(location.url)
         replaced = self._reader.replaced
         signature = (location.url if self._checks_signatures else "any") if is_signed(location.url) else None
-        is_personal = (
-            is_trial or location.authorization is not None or (signature is not None and self._checks_signatures)
-        )
+        has_secret = location.authorization is not None or (signature is not None and self._checks_signatures)
+        is_personal = is_trial or has_secret or location.for_pod
+        asker = repr((location.credential, signature, is_trial, location.for_pod)) if is_personal or signature else None
 
         async def ask_upstream() -> Resolution:
             is_restless = replaced.is_restless(name)
@@ -236,7 +236,7 @@ class Library:
             location,
             ask_upstream,
             delegate=NoDelegate() if is_personal or replaced.is_restless(name) else delegate or self._sources.delegate,
-            credential=repr((location.credential, signature, is_trial)) if is_personal or signature else None,
+            credential=asker,
             usable=is_current,
             ttl_seconds=ttl_seconds,
             is_stored=not is_trial,

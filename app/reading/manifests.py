@@ -74,7 +74,11 @@ class Manifests:
                 "only upstream can resolve a tag, and this node does not fetch from registries (--no-pull-through)"
             )
         name = _name(location)
-        if location.authorization is not None:
+        credential = location.authorization
+        if location.for_pod:  # What requests without a credential have got may have needed a node's.
+            credential = repr(("pod", credential))
+            delegate = NoDelegate()
+        elif credential is not None:
             if (public := await self._resolver.fresh(name)) is not None:
                 return public
             delegate = NoDelegate()
@@ -89,7 +93,7 @@ class Manifests:
             location,
             ask_upstream,
             delegate=delegate or self._sources.delegate,
-            credential=location.authorization,
+            credential=credential,
             usable=partial(self._is_usable, location, may_ask=True),
         )
 

@@ -26,6 +26,7 @@ from app.errors import (
     BadRequest,
     ContentChanged,
     ContentUnknown,
+    NotForPods,
     PeerdError,
     RangeNotSatisfiable,
     UpstreamForbidden,
@@ -66,6 +67,7 @@ _TABLE: tuple[tuple[type[PeerdError], _Row], ...] = (
         UpstreamRefused,
         _Row(404, "DENIED", 403, f"send a credential that upstream accepts, or {NODE_CREDENTIAL_ADVICE}"),
     ),
+    (NotForPods, _Row(403, "DENIED", 403)),
     (UpstreamForbidden, _Row(404, "DENIED", 403)),  # Its message names the option that helps, if there is one.
     (
         UpstreamUnavailable,

@@ -320,6 +320,7 @@ def _image(request: Request, name: str, namespace: str | None) -> tuple[str, str
                 f"the request does not name a registry: set the client's mirror location to {request.url.netloc}/REGISTRY, or --default-registry"
             )
         registry = references.OLLAMA_REGISTRY if clients.is_ollama(headers) else docker_hub.NAME
+    node.access.check_host(registry)
     mirrored = {one.name for one in settings.hosts}
     if mirrored and "_default" not in mirrored and registry not in mirrored:
         raise ContentUnknown(f"{registry} is not mirrored by this node (--hosts)")

@@ -31,6 +31,9 @@ from app.server.certificates import Certificates
 from app.settings import Settings
 from peerd_gossip import Gossip
 
+SEEN_NODE = "peerd.node"
+"""The key of a request's scope for the node as its client sees it, if that differs (`app.routes.pods`)."""
+
 
 @dataclass(slots=True)
 class Node:
@@ -72,5 +75,5 @@ class Node:
 
 def node_of(request: Request) -> Node:
     """The node that received a request."""
-    node: Node = request.app.state.node
+    node: Node = request.scope.get(SEEN_NODE) or request.app.state.node
     return node

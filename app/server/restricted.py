@@ -13,16 +13,26 @@ REQUEST_BYTES_MAX = 2 << 20
 
 OPERATIONS = ("/metrics/prometheus", "/healthz", "/readyz")
 
+_POD_PATHS = ("/v2/", "/blobs/")
+
 
 def operations_only(app: App) -> App:
     """`app` for `--metrics-addr`: serves only metrics and health."""
-    return _restricted(app, lambda path: path in OPERATIONS, "/metrics/prometheus, /healthz and /readyz")
+    return _restricted(
+        app, lambda path: path in OPERATIONS, "only /metrics/prometheus, /healthz and /readyz are served here"
+    )
 
 
-def hubs_only(app: App, names: Iterable[str], networks: Sequence[IPv4Network | IPv6Network]) -> App:
-    """`app` for `--hub-addr`: serves only the model hubs with these names, and only to clients in these networks."""
-    paths = tuple(f"/{name}/" for name in names)
-    hubs = _restricted(app, lambda path: path.startswith(paths), " and ".join(paths))
+def pods_only(
+    app: App, hub_names: Iterable[str], networks: Sequence[IPv4Network | IPv6Network], files_and_images: App | None
+) -> App:
+    """For `--hub-addr`: serves the model hubs of `app`, and `files_and_images`, only to clients in these networks."""
+    paths = tuple(f"/{name}/" for name in hub_names)
+    if files_and_images is None:
+        reason = f"only {' and '.join(paths)} are served here; --pod-hosts (Helm: peerd.podHosts) adds /v2/ and /blobs/"
+    else:
+        reason = f"only {' and '.join((*paths, *_POD_PATHS))} are served here"
+    hubs = _restricted(app, lambda path: path.startswith(paths), reason)
 
     async def listener(scope: Message, receive: Receive, send: Send) -> None:
         # A client that has disconnected has no address.
@@ -30,7 +40,8 @@ def hubs_only(app: App, names: Iterable[str], networks: Sequence[IPv4Network | I
         if isinstance(client, IPv6Address):
             client = client.ipv4_mapped or client  # A listener on [::] also accepts IPv4.
         if client is not None and any(client in network for network in networks):
-            await hubs(scope, receive, send)
+            chosen = files_and_images if f"{scope['path']}/".startswith(_POD_PATHS) else None
+            await (chosen or hubs)(scope, receive, send)
             return
         reason = f"{client} is not in a network of --hub-allow"
         # huggingface_hub shows this header in its error.
@@ -40,10 +51,10 @@ def hubs_only(app: App, names: Iterable[str], networks: Sequence[IPv4Network | I
     return listener
 
 
-def _restricted(app: App, is_served: Callable[[str], bool], served: str) -> App:
+def _restricted(app: App, is_served: Callable[[str], bool], reason: str) -> App:
     async def listener(scope: Message, receive: Receive, send: Send) -> None:
         if scope["type"] == "http" and not is_served(scope["path"]):
-            response = PlainTextResponse(f"only {served} are served here\n", 404)
+            response = PlainTextResponse(f"{reason}\n", 404)
             await response(scope, receive, send)
             return
         await app(scope, receive, send)

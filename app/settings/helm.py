@@ -8,6 +8,7 @@ HELM_VALUES: Final[Mapping[str, str | None]] = {
     "metrics_addr": "addresses.metrics",
     "hub_addr": "addresses.hub",
     "hub_allow": "hubAllow",
+    "pod_hosts": "podHosts",
     "peer_addr": "addresses.peer",
     "gossip_addr": "addresses.gossip",
     "advertise_host": None,

@@ -121,13 +121,17 @@ class ListenerOptions(Options):
     )
     hub_addr: HostPort | None = _option(
         None,
-        "Additional listener with only the model hubs of --hub, for pods, which cannot reach the loopback of their node. "
-        "Every host in the networks of --hub-allow can use it, without TLS.",
+        "Additional listener for pods, which cannot reach the loopback of their node. It has only the model hubs of "
+        "--hub, and the files and images of --pod-hosts. Every host in the networks of --hub-allow can use it, without TLS.",
     )
     hub_allow: Annotated[tuple[Network, ...], _SEVERAL] = _option(
         "10.0.0.0/8 172.16.0.0/12 192.168.0.0/16 100.64.0.0/10 fc00::/7 127.0.0.0/8 ::1",
         "Networks whose clients may use --hub-addr; replaces the default.",
         shown="private and loopback",
+    )
+    pod_hosts: Annotated[tuple[HostPattern, ...], _SEVERAL] = _list(
+        "Hosts whose files (/blobs) and public images (/v2) are served on --hub-addr, as patterns with or without :port. "
+        "Also list their token servers, and the hosts that they redirect to. Not with --consent cluster."
     )
     peer_addr: HostPort = _option("0.0.0.0:5001", "Listener for other nodes, with mutual TLS.")
     gossip_addr: HostPort = _option(
@@ -462,7 +466,18 @@ def _conflicts(settings: Settings) -> Iterator[str]:
         yield f"--hub names {', '.join(duplicates)} more than once"
     if duplicates := _duplicates(location.name for location in settings.registry):
         yield f"--registry names {duplicates[0]} twice: give it one URL"
+    yield from _pod_conflicts(settings)
     yield from _same_address(settings)
+
+
+def _pod_conflicts(settings: Settings) -> Iterator[str]:
+    if settings.pod_hosts and settings.hub_addr is None:
+        yield "--pod-hosts needs the listener for pods: also give --hub-addr (Helm: peerd.addresses.hub)"
+    if settings.pod_hosts and settings.consent == "cluster":
+        yield (
+            "--pod-hosts cannot be combined with --consent cluster, which gives all cached content to every client that "
+            "knows its digest: use --consent auto or upstream, or leave out --pod-hosts (Helm: peerd.podHosts)"
+        )
 
 
 def _tls_conflicts(settings: Settings) -> Iterator[str]:

@@ -28,6 +28,7 @@ class UpstreamConfig:
         auth_file: `--registry-auth`.
         allow: `--upstream-allow`.
         deny_unlisted: `--upstream-deny-unlisted`.
+        pod_hosts: `--pod-hosts`.
         ca: `--upstream-ca`.
         hubs: the URLs of `--hub`, without its default.
         hosts: `--hosts`, names or URLs. If there are any and `_default` is not among them, other registries are
@@ -43,6 +44,7 @@ class UpstreamConfig:
     auth_file: Path | None = None
     allow: tuple[str, ...] = ()
     deny_unlisted: bool = False
+    pod_hosts: tuple[str, ...] = ()
     ca: Path | None = None
     hubs: tuple[str, ...] = ()
     hosts: tuple[str, ...] = ()
@@ -62,6 +64,7 @@ def upstream_config(settings: Settings, environ: Mapping[str, str]) -> UpstreamC
         # The default hub is like any public host: an operator who allows only listed hosts has not listed it.
         hubs=tuple(hub.url for hub in settings.hub) if "hub" in settings.model_fields_set else (),
         deny_unlisted=settings.upstream_deny_unlisted,
+        pod_hosts=settings.pod_hosts,
         ca=settings.upstream_ca,
         hosts=tuple(str(one) for one in settings.hosts),
         manual_hosts=tuple(str(one) for one in settings.manual_hosts),
@@ -94,7 +97,8 @@ class RegistryNames:
         is_limited = config.hosts and "_default" not in map(_without_scheme, config.hosts)
         self._allowed_registries = self.listed if is_limited else None
         option_hosts = frozenset((url.origin.host, url.origin.port) for url in self._option_urls(config))
-        self.policy = Policy(tuple(map(HostPattern.parse, config.allow)), option_hosts, config.deny_unlisted)
+        allow, pod_hosts = (tuple(map(HostPattern.parse, texts)) for texts in (config.allow, config.pod_hosts))
+        self.policy = Policy(allow, option_hosts, config.deny_unlisted, pod_hosts)
         self._listed_bases: dict[str, UpstreamUrl] = {}
         for name in sorted(self.listed):
             with suppress(BadRequest, UpstreamForbidden):  # Requests on /v2 report such a name.

@@ -90,7 +90,7 @@ def request_hash(location: Requested) -> bytes:
         what = f"manifest {location.reference}" if isinstance(location, ManifestInRegistry) else str(location.digest)
         place = [what, normal_registry(location.registry), normal_repository(location.registry, location.repository)]
     # JSON, so that different lists never give the same text.
-    return _HASH.of(json.dumps([*place, location.authorization]))
+    return _HASH.of(json.dumps([*place, location.authorization, location.for_pod]))
 
 
 @dataclass(frozen=True, slots=True)

@@ -104,8 +104,14 @@ class Registry:
         name = normal_registry(registry)
         return name in self._names.listed or name == docker_hub.NAME
 
+    def check_for_pod(self, registry: str) -> None:
+        """Raise NotForPods unless `--pod-hosts` lists a registry, by the name that clients use."""
+        self._guard.check_for_pod(UpstreamUrl.parse(f"https://{normal_registry(registry)}").origin)
+
     async def node_secret(self, location: _InRegistry) -> str | None:
         """Identifies this node's credentials for a location; None if it has none. Raises the errors of `urls`."""
+        if location.for_pod:
+            return None
         repository = normal_repository(location.registry, location.repository)
         secrets = []
         for url in await self.urls(location):
@@ -188,11 +194,13 @@ class Registry:
         """Send a request to one host after the other, as containerd does. Raises as `redirects.ask` and `_hosts`.
 
         `client_only`: use only the client's credential, or none if it sent none, to find out what upstream would give
-        to it. `is_head`: the caller repeats the request with GET after a 405, as containerd does.
+        to it. That always holds for a pod. `is_head`: the caller repeats the request with GET after a 405, as
+        containerd does.
 
         containerd follows a challenge with the TLS settings that the mirror file has for this node. So a refusal names
         a token server only if that file has no problems.
         """
+        client_only = client_only or location.for_pod
         try:
             return _result(await self._search(location, send, budget, client_only=client_only, is_head=is_head))
         except UpstreamRefused as refusal:
@@ -245,6 +253,8 @@ class Registry:
         Raises UpstreamForbidden, BadRequest, ContentUnknown, or UpstreamUnavailable if the disk hangs.
         """
         name = normal_registry(location.registry)
+        if location.for_pod:
+            self.check_for_pod(name)
         with self._guard.counting_refusals():
             self._names.base(name)
         found = RegistryHosts() if name in self._names.located else await self._read_hosts.get(location.registry)
@@ -343,7 +353,7 @@ class Registry:
         # are exempt, because a registry may refuse them to clients that may pull.
         if location.authorization is None and not isinstance(location, ListInRegistry):
             is_anonymous = client_only or not (url.headers or self._tokens.has_credentials)
-            key = url.origin, url.target.rsplit("/", 2)[0], location.registry, is_anonymous
+            key = url.origin, url.target.rsplit("/", 2)[0], location.registry, is_anonymous, url.for_pod
             return await self._retries.gates.unless_failed(key, UpstreamRefused, ask_as_client)
         try:
             return await ask_as_client()
@@ -387,9 +397,13 @@ class Registry:
         if host.api is not None and normal_registry(urlsplit(root).netloc) != normal_registry(location.registry):
             tail += f"{'&' if '?' in tail else '?'}{urlencode({'ns': location.registry})}"  # As containerd does.
         url = (self._guard.url if host.api is None else self._guard.mirror_url)(f"{root}/{repository}/{tail}")
+        url = replace(url, registry=RegistryAt(location.registry, url.origin))
+        if location.for_pod:
+            if url.origin != self._names.base(location.registry).origin:
+                self._guard.check_for_pod(url.origin)  # A mirror may give nodes more than the registry gives to all.
+            return self._guard.for_pod(url)
         # They may be credentials. Only with --registry-auth has the operator agreed that all clients use the node's.
-        headers = host.headers if self._tokens.has_credentials else ()
-        return replace(url, registry=RegistryAt(location.registry, url.origin), headers=headers)
+        return replace(url, headers=host.headers) if self._tokens.has_credentials else url
 
 
 async def _outcome(asking: Awaitable[tuple[Hop, Answer]]) -> _Outcome:

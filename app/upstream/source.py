@@ -87,6 +87,7 @@ class UpstreamSource:
     def __post_init__(self) -> None:
         self.registry_hosts = self._names.origins()
         self.is_trusted = self._registry.is_trusted
+        self.check_for_pod = self._registry.check_for_pod
         self.node_secret = self._registry.node_secret
         self.list_page = self._registry.list_page
         self.hub_api = HubApi(self._guard, self._client, self._retries)
@@ -381,10 +382,12 @@ class UpstreamSource:
 
     def _file_url(self, location: FileAtUrl) -> UpstreamUrl:
         """A client's URL. At a listed registry, it has the TLS settings that this registry has on `/v2`."""
+        if location.for_pod:  # First, because the guard's other refusals advise options that would not help.
+            self._guard.check_for_pod(UpstreamUrl.parse(location.url).origin)
         url = replace(self._guard.url(location.url), headers=headers_of(location))
-        if (name := self._names.name_at(url.origin)) is None:
-            return url
-        return replace(url, registry=RegistryAt(name, url.origin, is_pull=is_blob_url(location.url)))
+        if (name := self._names.name_at(url.origin)) is not None:
+            url = replace(url, registry=RegistryAt(name, url.origin, is_pull=is_blob_url(location.url)))
+        return self._guard.for_pod(url) if location.for_pod else url
 
 
 def _is_worth_a_retry(error: PeerdError, location: Location) -> bool:

@@ -80,11 +80,14 @@ peerd:
     gossip: 0.0.0.0:5002
     serf: 0.0.0.0:5003
     metrics: 0.0.0.0:5004
-    # Model hubs for pods, e.g. 0.0.0.0:5006, which opens them to every host in `hubAllow`, without TLS.
+    # The listener for pods, e.g. 0.0.0.0:5006. It opens the model hubs and `podHosts` to every host in `hubAllow`, without TLS.
     # Empty: only pods on the host's network can use them, at `http`.
     hub: ""
   # --hub-allow: networks whose clients may use `addresses.hub`. Empty: private and loopback ones.
   hubAllow: []
+  # --pod-hosts: hosts whose files and public images pods get at `addresses.hub`, e.g. [data.example.com, "*.cdn.example.com"].
+  # Also list their token servers, and the hosts that they redirect to. Not with `consent: cluster`.
+  podHosts: []
 
   # serf, dns or static
   membership: serf

@@ -15,6 +15,7 @@ from app.consent.formats import Report
 from app.consent.gate import Gate
 from app.consent.holders import Holders
 from app.consent.ledger import Ledger
+from app.consent.memory import ConsentMemory
 from app.consent.outages import Outages
 from app.consent.policy import POLICIES, Mode
 from app.consent.records import Records
@@ -145,6 +146,7 @@ class GatedNode:
         self._gate = Gate(
             POLICIES[self._mode],
             self.ledger,
+            ConsentMemory(cluster.clock),
             Outages(cluster.registry.is_down, tasks=cluster.tasks, ttl_seconds=TTL_SECONDS, clock=cluster.clock),
             delegate=NoDelegate(),
             tally=Metrics("node"),

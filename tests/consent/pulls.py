@@ -4,6 +4,7 @@ from collections.abc import Collection
 from concurrent.futures import ThreadPoolExecutor
 
 from tests.consent.in_process import LocalNode
+from tests.consent.pods import Pod
 from tests.consent.world import ALICE, TOKEN, World
 from tests.support.nodes import Node
 
@@ -31,7 +32,7 @@ def private_content(world: World) -> dict[Request, bytes]:
     }
 
 
-def gets(node: Node | LocalNode, target: str, authorization: str | None = None, **headers: str) -> bytes | None:
+def gets(node: Node | LocalNode | Pod, target: str, authorization: str | None = None, **headers: str) -> bytes | None:
     """The body of a successful response. With a condition, the node does not repeat its response of the last second."""
     headers["If-None-Match"] = '"another"'
     reply = node.ask(target, headers=headers | ({"Authorization": authorization} if authorization else {}))

@@ -37,6 +37,7 @@ def test_marks() -> None:
     assert formats.node_in(SCOPE) == f"node-{IN_SCOPE}"
     assert formats.opened_in(SCOPE) == f"open in {IN_SCOPE}"
     assert formats.copied_in(SCOPE) == f"copied in {IN_SCOPE}"
+    assert formats.pod_with("grantee") == "pod-grantee"
     assert formats.closed_mark(SCOPE) == f"closed-{IN_SCOPE}"
     assert formats.hidden_from("grantee") == "hidden-grantee"
 

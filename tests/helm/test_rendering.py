@@ -192,6 +192,7 @@ def test_settings_from_values(rendered: Rendered, tmp_path: Path) -> None:
     assert (settings.upload_limit, settings.max_uploads, settings.drain_timeout) == (50 * 2**20, 8, 90.0)
     assert (settings.download_limit, settings.cluster_upstream_limit) == (200 * 2**20, 100 * 2**20)
     assert (str(settings.cache_min_free), settings.trust_peer_tags) == ("25%", False)
+    assert settings.pod_hosts == ("data.example.com", "*.cdn.example.com:443")
     assert [str(one) for one in settings.hub_allow] == ["10.244.0.0/16", "2001:db8::/32"]
 
 

@@ -81,6 +81,7 @@ MATRIX: dict[str, dict[str, Any]] = {
             "zone": "zone-1",
             "filterFalsePositiveRate": 0.001,
             "addresses": {"hub": "0.0.0.0:5006"},
+            "podHosts": ["data.example.com", "*.cdn.example.com:443"],
             "hubAllow": ["10.244.0.0/16", "2001:db8::/32"],
             "cache": {"size": "20GiB", "minFree": "25%", "chunkSize": 4194304, "prefetch": False},
             "upstream": {

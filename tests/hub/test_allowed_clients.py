@@ -4,15 +4,16 @@ import httpx
 import pytest
 from starlette.responses import PlainTextResponse
 
-from app.server.restricted import hubs_only
+from app.server.restricted import pods_only
 from app.settings.options import ListenerOptions
 
 
-async def ask_from(client: str, **options: str) -> httpx.Response:
+async def ask_from(client: str, path: str = "/hf/org/model", **options: str) -> httpx.Response:
     """Call the application directly, so that no packet has the client's address."""
-    app = hubs_only(PlainTextResponse("a model"), ["hf"], ListenerOptions.model_validate(options).hub_allow)
+    networks = ListenerOptions.model_validate(options).hub_allow
+    app = pods_only(PlainTextResponse("a model"), ["hf"], networks, PlainTextResponse("a file"))
     async with httpx.AsyncClient(transport=httpx.ASGITransport(app, client=(client, 1))) as session:
-        return await session.get("http://node/hf/org/model", headers={"X-Forwarded-For": "10.0.0.1"})
+        return await session.get(f"http://node{path}", headers={"X-Forwarded-For": "10.0.0.1"})
 
 
 @pytest.mark.parametrize(
@@ -24,8 +25,9 @@ async def test_private_client_is_served(client: str) -> None:
 
 
 @pytest.mark.parametrize("client", ["203.0.113.7", "172.32.0.1", "2001:db8::7", "::ffff:203.0.113.7"])
-async def test_other_client_is_refused(client: str) -> None:
-    response = await ask_from(client)
+@pytest.mark.parametrize("path", ["/hf/org/model", "/blobs/http://host/file", "/v2/"])
+async def test_other_client_is_refused(client: str, path: str) -> None:
+    response = await ask_from(client, path)
     assert (response.status_code, "--hub-allow" in response.text) == (403, True)
 
 

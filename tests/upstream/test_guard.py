@@ -327,6 +327,12 @@ async def test_client_cannot_choose_private_host_behind_registry() -> None:
         await addresses_after(guard_under_test, guard_under_test.url("https://minio.corp/"))
 
 
+async def test_registry_cannot_refer_a_pod_to_a_private_host() -> None:
+    guard_under_test, registry = referring(pod_hosts=(HostPattern.parse("*"),))
+    with pytest.raises(UpstreamForbidden, match="--upstream-allow"):
+        await addresses_after(guard_under_test, guard_under_test.for_pod(registry), "https://minio.corp/")
+
+
 async def test_registry_cannot_refer_past_deny_unlisted_or_proxy() -> None:
     with pytest.raises(UpstreamForbidden, match="not listed"):
         await addresses_after(*referring(deny_unlisted=True), "https://minio.corp/")

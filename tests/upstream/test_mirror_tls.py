@@ -4,6 +4,8 @@ import asyncio
 import threading
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import nullcontext
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
@@ -99,6 +101,19 @@ async def test_url_has_the_ca_only_of_a_listed_registry(open_source, write, auth
             assert (await source.stat(FileAtUrl(url))).size == len(BLOB)
         else:
             await failures(source, url)
+
+
+async def test_pod_gets_the_ca_but_no_client_certificate(open_source, write, authority, tmp_path) -> None:
+    write(f'ca = "{authority.ca}"\nclient = "{authority.issue("node")}"')
+    for clients_of in (None, authority):
+        async with upstream(Registry(), ssl=authority.server(HOST, clients_of=clients_of)) as registry:
+            url, read = f"https://{registry.netloc}", partial(registry_tls, [tmp_path])
+            config = UpstreamConfig({"reg.test": url}, pod_hosts=("reg.test", HOST), registry_tls=read)
+            source = await open_source(config)
+            for location in (blob("reg.test"), FileAtUrl(f"{url}/v2/test/app/blobs/{DIGEST}")):
+                assert (await source.stat(location)).size == len(BLOB)
+                with pytest.raises(UpstreamUnavailable) if clients_of else nullcontext():
+                    await source.stat(replace(location, for_pod=True))
 
 
 async def test_url_gets_the_client_certificate_only_for_a_blob(open_source, write, authority, tmp_path) -> None:

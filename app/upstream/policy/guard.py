@@ -8,6 +8,8 @@ Registries in private networks have their blobs and token servers on other priva
 host is allowed if a listed registry with a private address refers this node to it, and only for that request.
 Likewise, the hosts in containerd's mirror file for a registry are allowed only for requests for that registry.
 
+For a pod's request, `--pod-hosts` must list each host as well, and no registry can refer it to a private one.
+
 `Policy` decides, without I/O. `Guard` resolves names and returns the *addresses* that it has checked. Connections use
 only these and do not ask DNS again, because the second answer may differ (DNS rebinding).
 """
@@ -21,7 +23,7 @@ from ipaddress import IPv4Network, IPv6Network, ip_network
 from typing import Self
 
 from app.content.file_headers import for_other_origin
-from app.errors import BadRequest, UpstreamForbidden, UpstreamUnavailable
+from app.errors import BadRequest, NotForPods, UpstreamForbidden, UpstreamUnavailable
 from app.settings.values import split_host_port
 from app.upstream.policy.addresses import is_allowed_by_name, is_private, is_public
 from app.upstream.policy.dns import Resolve
@@ -88,11 +90,13 @@ class Policy:
         allow: `--upstream-allow`.
         option_hosts: hosts and ports that `--registry`, `--hosts` and `--hub` name, which are always allowed.
         deny_unlisted: `--upstream-deny-unlisted`: public hosts, too, must be in one of the two.
+        pod_hosts: `--pod-hosts`.
     """
 
     allow: tuple[HostPattern, ...] = ()
     option_hosts: frozenset[tuple[str, int]] = frozenset()
     deny_unlisted: bool = False
+    pod_hosts: tuple[HostPattern, ...] = ()
 
     def is_registry(self, origin: Origin) -> bool:
         """Whether `--registry` or `--hosts` names it."""
@@ -121,6 +125,14 @@ class Policy:
             raise UpstreamForbidden(f"{host}:{port} is not listed{_advice(host, port, address)}", reason="host")
         if address is not None and not is_public(address) and not (is_referred and is_private(address)):
             raise UpstreamForbidden(f"{host} is not a public address{_advice(host, port, address)}", reason="address")
+
+    def check_for_pod(self, origin: Origin) -> None:
+        """Raise NotForPods unless pods may use this host. The other rules apply to them too."""
+        if not any(pattern.matches(origin.host, origin.port) for pattern in self.pod_hosts):
+            raise NotForPods(
+                f"{origin.authority} is not among the hosts that pods may use, in --pod-hosts (Helm: peerd.podHosts)",
+                reason="host",
+            )
 
     def check_proxied_name(self, host: str, port: int) -> None:
         """Raise UpstreamForbidden for a name that cannot be public.
@@ -199,6 +211,16 @@ class Guard:
             url = UpstreamUrl.parse(text)
             return self._checked(replace(url, referrer=url.origin))
 
+    def check_for_pod(self, origin: Origin) -> None:
+        """As `Policy.check_for_pod`."""
+        with self.counting_refusals():
+            self._policy.check_for_pod(origin)
+
+    @staticmethod
+    def for_pod(url: UpstreamUrl) -> UpstreamUrl:
+        """The first URL of a pod's request, after `check_for_pod`. This node shows no client certificate for it."""
+        return replace(url, for_pod=True, registry=url.registry and replace(url.registry, is_pull=False))
+
     def redirected(self, url: UpstreamUrl, location: str, *, by_registry: bool = False) -> UpstreamUrl:
         """Check where `url` redirects to.
 
@@ -208,14 +230,16 @@ class Guard:
         """
         with self.counting_refusals():
             try:
-                target = replace(url.redirected(location), registry=url.registry)
+                target = replace(url.redirected(location), registry=url.registry, for_pod=url.for_pod)
             except BadRequest as error:
                 raise UpstreamUnavailable(f"{url.origin} redirects to an invalid URL: {error}") from error
             if target.origin == url.origin:
-                target = replace(target, referrer=url.referrer, headers=url.headers)
-            elif not by_registry:
+                return self._checked(replace(target, referrer=url.referrer, headers=url.headers))
+            if url.for_pod:
+                self._policy.check_for_pod(target.origin)
+            if not by_registry:
                 target = replace(target, headers=for_other_origin(url.headers))
-            elif self._policy_for(url).is_registry(url.origin) and not self.is_listed(target):
+            elif not url.for_pod and self._policy_for(url).is_registry(url.origin) and not self.is_listed(target):
                 target = replace(target, referrer=url.origin)
             return self._checked(target)
 

@@ -86,6 +86,7 @@ class UpstreamUrl:
         registry: the registry whose API this URL belongs to, or that led to it by redirects or as its token server.
             Its TLS settings apply (see `trust`). None for a client's URL at any other host.
         headers: further headers of each request. A redirect to another origin keeps none that may be secret.
+        for_pod: whether a pod's request has led to it (`Guard.for_pod`).
     """
 
     origin: Origin
@@ -94,6 +95,7 @@ class UpstreamUrl:
     referrer: Origin | None = None
     registry: RegistryAt | None = None
     headers: tuple[tuple[str, str], ...] = field(default=(), repr=False)
+    for_pod: bool = False
 
     @classmethod
     def parse(cls, text: str) -> Self:

@@ -94,6 +94,19 @@ app.kubernetes.io/managed-by: {{ .Release.Service }}
 {{- end -}}
 {{- end }}
 
+{{/* Fails if nodes would refuse podHosts at their start. */}}
+{{- define "peerd.checkPodHosts" -}}
+{{- $p := .Values.peerd -}}
+{{- if include "peerd.words" $p.podHosts -}}
+{{- if not $p.addresses.hub -}}
+{{- fail "peerd.podHosts needs the listener for pods: set peerd.addresses.hub, e.g. to 0.0.0.0:5006" -}}
+{{- end -}}
+{{- if eq (toString $p.upstream.consent) "cluster" -}}
+{{- fail "peerd.podHosts cannot be combined with peerd.upstream.consent=cluster, which would give pods all cached content: use auto or upstream" -}}
+{{- end -}}
+{{- end -}}
+{{- end }}
+
 {{/* A list, or a text separated by spaces, as such a text. */}}
 {{- define "peerd.words" -}}
 {{- if kindIs "slice" . }}{{ join " " . }}{{ else }}{{ regexReplaceAll "\\s+" (. | default "" | trim) " " }}{{ end -}}
@@ -365,6 +378,7 @@ Empty ones are omitted.
   "PEERD_METRICS_ADDR" $p.addresses.metrics
   "PEERD_HUB_ADDR" $p.addresses.hub
   "PEERD_HUB_ALLOW" (include "peerd.words" $p.hubAllow)
+  "PEERD_POD_HOSTS" (include "peerd.words" $p.podHosts)
   "PEERD_PEER_ADDR" $p.addresses.peer
   "PEERD_GOSSIP_ADDR" $p.addresses.gossip
   "PEERD_MEMBERSHIP" $p.membership

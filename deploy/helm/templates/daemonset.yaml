@@ -1,4 +1,5 @@
 {{- include "peerd.checkPorts" . }}
+{{- include "peerd.checkPodHosts" . }}
 {{- $p := .Values.peerd }}
 {{- $containerd := include "peerd.containerdPaths" . | fromYaml }}
 {{- $writesMirrors := and $p.configureMirrors (include "peerd.words" $p.hosts) }}

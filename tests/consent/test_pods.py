@@ -1,0 +1,257 @@
+"""What the clients of `--hub-addr` get on `/v2` and `/blobs`, from one node."""
+
+import asyncio
+import json
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+from pathlib import Path
+
+import pytest
+
+from app.consent.policy import POLICIES, Mode
+from app.routes import pods
+from app.routes.responses import shortcut
+from app.settings import SettingsError, load_settings
+from tests.consent.in_process import LocalNode, local_node
+from tests.consent.pods import Pod, pod_options
+from tests.consent.pulls import NOW, gets, image
+from tests.consent.world import ALICE, BOB, World
+from tests.support import made
+from tests.support.origin import always, file
+from tests.support.ports import free_port
+from tests.support.trap import FORBIDDEN_HOST, trap
+from tests.support.waiting import wait_until
+from tests.upstream.conversation import Asked, Wire, response
+from tests.upstream.registry import write_auths
+
+CONTAINERD = {"User-Agent": "containerd/v2.1.0"}
+
+
+@contextmanager
+def node_and_pod(world: World, folder: Path, *options: str) -> Iterator[tuple[LocalNode, Pod]]:
+    pod = Pod("127.0.0.1", free_port())
+    with local_node(folder, *world.options, *pod_options(world, pod), *options) as node:
+        yield node, pod
+
+
+def file_at(world: World, name: str) -> str:
+    return f"/blobs/{world.origin.url}/files/{name}"
+
+
+def test_pod_shares_the_bytes_of_other_clients(world: World, tmp_path: Path) -> None:
+    public = {**image(world, "open/app"), file_at(world, "open"): world.files["open"]}
+    with node_and_pod(world, tmp_path) as (node, pod):
+        assert {target: gets(node, target) for target in public} == public
+        replies = {target: pod.ask(target) for target in public}
+        assert {target: one.body for target, one in replies.items()} == public
+        assert {one.headers["cache-status"] for one in replies.values()} == {"peerd; hit"}
+
+
+@pytest.mark.parametrize("mode", ["auto", "upstream"])
+def test_pod_never_has_the_nodes_credential(world: World, tmp_path: Path, mode: str) -> None:
+    auth = write_auths(tmp_path, {"reg.test": {"auth": ALICE.removeprefix("Basic ")}})
+    private = image(world, "alice/app")
+    digest = made.digest_of(world.images["alice/app"].manifest)
+    referrers = f"/v2/alice/app/referrers/{digest}"
+
+    async def list_referrers(asked: Asked, wire: Wire) -> None:
+        await wire.send(response(200, b'{"manifests": []}') if asked.authorization == ALICE else world.refusal)
+
+    world.origin.at(referrers, list_referrers)
+    with node_and_pod(world, tmp_path, "--registry-auth", str(auth), "--consent", mode) as (node, pod):
+        assert pod.ask(f"{referrers}?ns=reg.test").status == 403
+        for trouble in (None, "429", "500"):
+            world.cause(trouble)
+            for target, data in private.items():
+                # Straight after the node's own response, which it repeats for a second.
+                assert (node.ask(target).body == data) == (mode == "auto") or trouble
+                assert [pod.ask(target).status, gets(pod, target, BOB)] == [404, None]
+            assert digest not in pod.ask("/v2/alice/app/manifests/v1?ns=reg.test").body.decode()
+
+
+def test_outage_gives_a_pod_only_what_such_a_pod_has_got(world: World, tmp_path: Path) -> None:
+    of_pods = {(target, None): data for target, data in image(world, "open/app").items()}
+    of_pods[file_at(world, "team"), ALICE] = world.files["team"]
+    of_others = [(file_at(world, "open"), None), (file_at(world, "team"), BOB)]
+    with node_and_pod(world, tmp_path, *NOW) as (node, pod):
+        assert {request: gets(pod, *request) for request in of_pods} == of_pods
+        assert all(gets(node, *request) for request in of_others)
+        world.cause("500")
+        node.restart()
+        for client in (pod, node):
+            assert {request: gets(client, *request) for request in of_pods} == of_pods
+        assert all(gets(node, *request) for request in of_others)
+        assert not any(gets(pod, *request) for request in [*of_others, (file_at(world, "team"), None)])
+
+
+@pytest.mark.parametrize("refused", ["pod", "local client"])
+@pytest.mark.parametrize("what", ["password", "public file"])
+def test_refusal_at_one_listener_holds_at_the_other(world: World, tmp_path: Path, refused: str, what: str) -> None:
+    """The other one still remembers upstream's consent, which must not count as the newer answer."""
+    layer = list(image(world, "alice/app"))[-1]
+    request = (layer, ALICE) if what == "password" else (file_at(world, "open"), None)
+    with node_and_pod(world, tmp_path) as (node, pod):
+        first, second = (node, pod) if refused == "pod" else (pod, node)
+        assert gets(first, *request)
+        world.revoked.add(ALICE)
+        world.origin.at("/files/open", always(world.refusal))
+        assert gets(second, *request) is None
+        gets(first, *request)
+        world.cause("500")
+        world.origin.at("/files/open", always(response(500)))
+        node.restart()
+        assert [gets(node, *request), gets(pod, *request)] == [None, None]
+
+
+def test_other_hosts_get_403_that_names_the_option(world: World, tmp_path: Path) -> None:
+    layer = list(image(world, "open/app"))[-1].partition("?")[0]
+    with trap() as port, node_and_pod(world, tmp_path, "--upstream-allow", FORBIDDEN_HOST) as (_, pod):
+        other = f"{FORBIDDEN_HOST}:{port}"
+        redirect = always(response(307, Location=f"http://{other}/data"))
+        world.origin.at(layer, redirect)
+        login = always(response(401, WWW_Authenticate=f'Bearer realm="http://{other}/token"'))
+        world.origin.at("/v2/open/app/manifests/v1", login)
+        for target in (
+            f"/blobs/http://{other}/data",
+            f"/v2/{FORBIDDEN_HOST}_{port}/app/manifests/v1",
+            f"/v2/app/tags/list?ns={other}",
+            f"/blobs/{world.origin.at('/moved', redirect)}",
+            f"{layer}?ns=reg.test",
+            "/v2/open/app/manifests/v1?ns=reg.test",
+        ):
+            reply = pod.ask(target, headers={"User-Agent": "overlaybd"})
+            assert reply.status == 403, target
+            assert all(word in reply.body.decode() for word in (other, "--pod-hosts", "peerd.podHosts"))
+
+
+def test_registry_that_is_not_mirrored_gets_403_too(world: World, tmp_path: Path) -> None:
+    with node_and_pod(world, tmp_path, "--hosts", "reg.test", "--hosts-dir", str(tmp_path / "mirrors")) as (_, pod):
+        assert pod.ask("/v2/app/manifests/v1?ns=dead.test").status == 403
+
+
+def test_cache_does_not_lead_a_pod_to_another_host(world: World, tmp_path: Path) -> None:
+    layer, data = list(image(world, "open/app").items())[-1]
+    redirect = response(307, Location=world.own.at("/inner", file(data, ETag='"1"')))
+    with node_and_pod(world, tmp_path) as (node, pod):
+        for answer, statuses in ((redirect, [403, 403]), (response(500), [404, 502])):
+            world.origin.at(layer.partition("?")[0], always(answer))
+            targets = [layer, f"/blobs/{world.origin.at('/moved', always(answer))}"]
+            assert [node.ask(target).body for target in targets] == [data, data]
+            assert [pod.ask(target).status for target in targets] == statuses
+
+
+def test_listed_token_server_and_store_are_used(world: World, tmp_path: Path) -> None:
+    layer, data = list(image(world, "open/app").items())[-1]
+    realm = world.own.at("/token", always(response(200, b'{"token": "for-all"}')))
+    store = world.own.at("/stored", file(data))
+
+    async def registry(asked: Asked, wire: Wire) -> None:
+        login = response(401, WWW_Authenticate=f'Bearer realm="{realm}"')
+        await wire.send(response(307, Location=store) if asked.authorization == "Bearer for-all" else login)
+
+    world.origin.at(layer.partition("?")[0], registry)
+    with node_and_pod(world, tmp_path, "--pod-hosts", world.own.netloc) as (_, pod):
+        assert gets(pod, layer) == data
+
+
+def test_pod_cannot_operate_the_node_or_pose_as_containerd(world: World, tmp_path: Path) -> None:
+    public = image(world, "open/app")
+    key = made.digest_of(world.images["open/app"].layer)
+    with node_and_pod(world, tmp_path) as (node, pod):
+        assert pod.ask(next(iter(public)), method="HEAD", headers=CONTAINERD).status == 200
+        assert {target: gets(pod, target, **CONTAINERD) for target in public} == public
+        assert json.loads(node.ask("/api/v1/pulls").body)["pulls"] == []
+        for method, target in (
+            ("GET", "/api/v1/contents"),
+            ("GET", "/v2/_catalog"),
+            ("GET", "/v2/../api/v1/contents"),
+            ("POST", "/api/v1/preheat"),
+            ("DELETE", f"/api/v1/contents/{key}"),
+            ("DELETE", f"/v2/open/app/blobs/{key}?ns=reg.test"),
+        ):
+            assert pod.ask(target, method=method).status in (404, 405), target
+        assert key in node.ask("/api/v1/contents").body.decode()
+
+
+def test_pod_cannot_push_kept_content_out(world: World, tmp_path: Path) -> None:
+    (keep := tmp_path / "keep.json").write_text(json.dumps({"keep": ["reg.test/open/app:v1"]}))
+    small = ("--cache-size", "256KiB", "--chunk-size", "16KiB")
+    with node_and_pod(world, tmp_path, *NOW, *small, "--keep-file", str(keep)) as (node, pod):
+        goals = "/api/v1/goals"
+        wait_until(lambda: any(one["ready_nodes"] for one in json.loads(node.ask(goals).body)["goals"]), "keeping")
+        for name in "abc":
+            data = made.content(name, 300_000)
+            assert gets(pod, f"/blobs/{world.origin.at(f'/{name}', file(data, ETag=json.dumps(name)))}") == data
+        world.cause("500")
+        kept = image(world, "open/app")
+        assert {target: gets(node, target) for target in kept} == kept
+
+
+def test_download_of_a_pod_waits_for_containerds(world: World, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("app.fetching.background.QUIET_SECONDS", 0.7)
+    layer, data = made.content("layer", 200_000), made.content("data", 200_000)
+    events: list[str] = []
+
+    def noting(name: str, content: bytes, seconds: float):
+        async def script(asked: Asked, wire: Wire) -> None:
+            if asked.headers.get("range") != "bytes=0-0":
+                events.append(f"{name} begins")
+                await asyncio.sleep(seconds)
+                events.append(f"{name} ends")
+            await file(content, ETag='"1"')(asked, wire)
+
+        return script
+
+    path = world.origin.blob(layer, noting("layer", layer, 0.4))
+    url = world.origin.at("/data", noting("file", data, 0))
+    with node_and_pod(world, tmp_path) as (node, pod), ThreadPoolExecutor(1) as thread:
+        pull = thread.submit(gets, node, f"{path}?ns=reg.test", **CONTAINERD)
+        wait_until(lambda: events, "the layer's download")
+        assert [gets(pod, f"/blobs/{url}"), pull.result()] == [data, layer]
+    assert events == ["layer begins", "layer ends", "file begins", "file ends"]
+
+
+def test_further_requests_of_pods_wait(world: World, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(pods, "REQUESTS_MAX", 2)
+    monkeypatch.setattr(shortcut, "PLAN_SECONDS", 0.0)
+    running = most = 0
+
+    async def slowly(asked: Asked, wire: Wire) -> None:
+        nonlocal running, most
+        running += 1
+        most = max(most, running)
+        await asyncio.sleep(0.05)
+        running -= 1
+        await file(b"data", ETag='"1"')(asked, wire)
+
+    targets = [f"/blobs/{world.origin.at(f'/{number}', slowly)}" for number in range(5)]
+    with node_and_pod(world, tmp_path) as (_, pod), ThreadPoolExecutor(5) as threads:
+        assert set(threads.map(lambda target: gets(pod, target), targets)) == {b"data"}
+    assert most <= 2
+
+
+def test_nothing_is_open_by_default(world: World, tmp_path: Path) -> None:
+    pod = Pod("127.0.0.1", free_port())
+    with local_node(tmp_path, *world.options, "--hub-addr", pod.netloc):
+        for target in (file_at(world, "open"), *image(world, "open/app")):
+            reply = pod.ask(target)
+            assert (reply.status, b"--pod-hosts" in reply.body) == (404, True)
+
+
+@pytest.mark.parametrize("mode", Mode)
+def test_value_is_refused_where_no_policy_keeps_the_rule(mode: Mode) -> None:
+    given = {"pod_hosts": ["reg.test"], "hub_addr": "127.0.0.1:5006", "consent": mode.value}
+    if mode is Mode.CLUSTER:
+        with pytest.raises(SettingsError, match="--pod-hosts cannot be combined with --consent cluster"):
+            load_settings(given, {})
+        with pytest.raises(ValueError, match="upstream would refuse"):
+            POLICIES[mode].for_pods()
+    else:
+        assert load_settings(given, {}).pod_hosts == ("reg.test",)
+        assert POLICIES[mode].for_pods().is_for_pods
+
+
+def test_value_needs_the_listener() -> None:
+    with pytest.raises(SettingsError, match="--hub-addr"):
+        load_settings({"pod_hosts": ["reg.test"]}, {})
