@@ -41,6 +41,11 @@ def _ordinary(*steps: Step, **more: bool) -> History:
 GATE = _step("make_private", repository_of(MODEL))
 
 EXAMPLES = {
+    "pod-asks-for-what-the-node-may-read": _history(
+        _step("pull", "a", None, CLOSED, then=2),
+        _step("read_in_pod", "a", None, CLOSED, then=2),
+        _step("read_in_pod", "b", "eve", CLOSED, then=2),
+    ),
     "workers-know-only-the-old-password": _ordinary(
         _step("pull", WORKERS, "alice", CLOSED, then=2), _listed(CLOSED, "x"), RENEW, _step("replace", "d", then=6)
     ),

@@ -1,4 +1,4 @@
-"""Faults that earlier releases had. Putting one back shows whether the generated histories would find it."""
+"""Faults, most of which earlier releases had. Putting one back shows whether the generated histories would find it."""
 
 import importlib.machinery
 from dataclasses import dataclass
@@ -21,6 +21,9 @@ def _fault(rule: int, needs: set[str], *changes: tuple[str, str, str]) -> Fault:
 
 
 FAULTS = {
+    "pod-is-a-local-client": _fault(
+        1, {"read_in_pod"}, ("assembly.py", "replace(node, access=consent.pod_access,", "replace(node,")
+    ),
     "cached-counts-as-open": _fault(
         1,
         {"damage all", "damage consent", "read None", "outage before damage"},

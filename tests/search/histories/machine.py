@@ -349,6 +349,8 @@ def _settings(name: str, folder: Path, pool: str, cache_kib: int, *, has_credent
         "advertise_host": "127.0.0.1",
         "peer_addr": "127.0.0.1:5001",
         "gossip_addr": "127.0.0.1:5002",
+        "hub_addr": "127.0.0.1:5006",
+        "pod_hosts": [HOST, FILES_URL.removeprefix("https://")],
         "cache_dir": str(folder / "cache"),
         "cache_size": f"{cache_kib}KiB",
         "chunk_size": f"{CHUNK_BYTES}B",

@@ -236,7 +236,22 @@ class _Choices:
 def generated(seed: int) -> History:
     """The history of a seed."""
     rng = random.Random(seed)
-    return _ordinary(seed, rng) if rng.random() < 0.25 else _eventful(seed, rng)
+    history = _ordinary(seed, rng) if rng.random() < 0.25 else _eventful(seed, rng)
+    return replace(history, steps=tuple(_with_pods(history, rng))) if rng.random() < 0.4 else history
+
+
+def _with_pods(history: History, rng: random.Random) -> Iterator[Step]:
+    """After a client or a new entry, and in an outage, a pod asks for the same at the listener for pods."""
+    tag = user = None
+    for step in history.steps:
+        yield step
+        if step.kind in ("pull", "read"):
+            _, user, tag = step.arguments
+        elif step.kind == "list":
+            tag = step.arguments[1]
+        if tag and step.kind in ("pull", "read", "list", "outage"):
+            person = rng.choice((user, user, None, "eve"))
+            yield Step("read_in_pod", (rng.choice(list(history.pools)), person, tag), 0.5)
 
 
 def _ordinary(seed: int, rng: random.Random) -> History:

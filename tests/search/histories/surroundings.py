@@ -52,6 +52,7 @@ async def serve(
     path, _, query = target.partition("?")
     scope = {"type": "http", "scheme": "http", "http_version": "1.1", "root_path": "", "method": method}
     scope |= {"path": unquote(path), "raw_path": path.encode(), "query_string": query.encode()}
+    scope["client"] = "127.0.0.1", 1
     scope |= {"headers": [(name.lower().encode(), value.encode()) for name, value in headers.items()]}
     reply, messages = Reply(0), [{"type": "http.request", "body": body}]
 
@@ -320,7 +321,7 @@ _PURE_FUNCTIONS = (
 def replaced_surroundings() -> Iterator[None]:
     socket = SimpleNamespace(getsockname=lambda: ("127.0.0.1", 5001))
     replacements = {
-        "app.assembly.listening": lambda *_: nullcontext({"peer": socket, "http": socket}),
+        "app.assembly.listening": lambda *_: nullcontext({"peer": socket, "http": socket, "hub": socket}),
         "app.server.build.serve_clients": _serving,
         "app.server.build.serve_peers": _serving,
         "app.assembly.joined": _joined,

@@ -17,6 +17,7 @@ ROOT = Path(__file__).parents[3]
 SEEDS = range(SEED, SEED + sized(1, soak=100))
 
 FOUND_BY = {
+    "pod-is-a-local-client": "pod-asks-for-what-the-node-may-read",
     "access-belongs-to-a-password": "password-is-renewed",
     "passing-401-is-for-ever": "logins-fail-after-a-deletion",
     "newest-name-wins": "tag-moves-before-an-outage",

@@ -104,6 +104,7 @@ class World:
         self._history = history
         self._users: dict[str | None, str | None] = {}
         """The users that stand for the newest secrets of persons, and for their former ones."""
+        self._in_pods: dict[tuple[Machine, str | None, str], None] = {}
         self._clients: list[asyncio.Task[None]] = []
 
     async def play(self) -> None:
@@ -194,6 +195,7 @@ class World:
         await asyncio.gather(
             *(self._read(*one) for one in dict.fromkeys(self.images.worth_repeating())),
             *(self._download(*one) for one in self.downloads.worth_repeating()),
+            *(self._read_in_pod(*one) for one in list(self._in_pods)[-3:]),
         )
 
     async def try_ready(self) -> None:
@@ -484,6 +486,11 @@ class World:
         else:
             self._begin(self._download(self.machines[name], user, tag, f"/blobs/{HUB_URL}" if user else "/hf"))
 
+    async def read_in_pod(self, name: str, person: str | None, tag: str) -> None:
+        """As `read`, at the listener for pods. Models have the same rules at both."""
+        if tag != MODEL:
+            self._begin(self._read_in_pod(self.machines[name], self._user(person), tag))
+
     async def look_up(self, name: str, tag: str) -> None:
         """As a client that only asks which version is current."""
         file = "/hf/org/model/resolve/main/model.bin" if tag != FILE else f"/blobs/{reference_of(tag)}"
@@ -572,17 +579,30 @@ class World:
         elif is_owed and visit.is_undisturbed:
             self.excuse(Violation(2, f"{visit} was accepted for {image}, and has got {statuses}"), limit)
 
+    async def _read_in_pod(self, machine: Machine, user: str | None, tag: str) -> None:
+        visit = Visit(self, machine, user, is_at_pod_listener=True)
+        self._in_pods[machine, user, tag] = None
+        if not is_image(tag):
+            await self._download_files(visit, tag)
+            return
+        image = self.upstream.pushed[tag][-1]
+        for path in (_path(tag), *map(image.path, machine.parts_of(image))):
+            await self._get(visit, path, user, {})
+
     async def _download(
         self, machine: Machine, user: str | None, tag: str, hub: str = "/hf", *, password: int = 0
     ) -> Statuses:
+        return await self._download_files(Visit(self, machine, user), tag, hub, password)
+
+    async def _download_files(self, visit: Visit, tag: str, hub: str = "/hf", password: int = 0) -> Statuses:
         """Get the file, or all files of the model at the commit that the first response names."""
-        visit, revision, statuses = Visit(self, machine, user), "main", []
+        machine, user, revision, statuses = visit.machine, visit.user, "main", []
         for_hub = {"Authorization": bearer(user, password)} if user else {}
         headers = file_headers(user, password) if tag == FILE else for_hub
         for path in self.upstream.pushed[tag][0].files:
             target = f"/blobs/{reference_of(tag)}" if tag == FILE else f"{hub}/org/model/resolve/{revision}/{path}"
             is_refused = self.downloads.is_refused(visit, tag)
-            reply = await self._ask(machine, "GET", target, headers)
+            reply = await self._ask(machine, "GET", target, headers, in_pod=visit.is_at_pod_listener)
             if reply.body == PAGE_BYTES and (self.upstream.outage == PAGE or not visit.is_undisturbed):
                 reply = Reply(0)  # As without the node.
             self.downloads.check(visit, tag, path, reply, was_refused=is_refused)
@@ -595,13 +615,16 @@ class World:
     async def _get(self, visit: Visit, path: str, user: str | None, headers: dict[str, str]) -> Reply:
         request = self.images.begin(visit, user, path)
         headers = ({"Authorization": login(user)} if user else {}) | headers
-        reply = await self._ask(visit.machine, "GET", f"{path}?ns={HOST}", headers)
+        reply = await self._ask(visit.machine, "GET", f"{path}?ns={HOST}", headers, in_pod=visit.is_at_pod_listener)
         self.images.check(request, reply)
         return reply
 
-    async def _ask(self, machine: Machine, method: str, target: str, headers: dict[str, str]) -> Reply:
+    async def _ask(
+        self, machine: Machine, method: str, target: str, headers: dict[str, str], *, in_pod: bool = False
+    ) -> Reply:
+        listener = "--hub-addr" if in_pod else "--http-addr"
         with suppress(ConnectionError):
-            return await serve(machine.process, "--http-addr", method, target, {"Host": "node", **headers})
+            return await serve(machine.process, listener, method, target, {"Host": "node", **headers})
         return Reply(0)
 
     async def goal(self, machine: Machine, tag: str) -> dict[str, Any] | None:

@@ -125,7 +125,8 @@ class Images:
         got = f"{visit} has got {request.reference} of {image}"
         parts = {part for one in self._images(request.repository) if digest in one.parts for part in one.parts}
         given = [one for one in upstream.answers if one.status == 200 and one.repository == request.repository]
-        users = {request.user, ROBOT if visit.machine.has_credential else None} & {one.user for one in given} - {None}
+        has_robot = visit.machine.has_credential and not visit.is_at_pod_listener
+        users = {request.user, ROBOT if has_robot else None} & {one.user for one in given} - {None}
         is_refused_now = request.repository in upstream.private and not users & upstream.users
         if any(one.user is None and one.reference in parts for one in given):
             if is_refused_now:

@@ -29,9 +29,13 @@ class Violation(Exception):
 
 
 class Visit:
-    """The requests of one client to one node. `answers` is how many upstream had given when it began."""
+    """The requests of one client to one node. `answers` is how many upstream had given when it began.
 
-    def __init__(self, world: Any, machine: Machine, user: str | None) -> None:
+    `is_at_pod_listener`: whether it uses `--hub-addr`, where the node's credential does not count.
+    """
+
+    def __init__(self, world: Any, machine: Machine, user: str | None, *, is_at_pod_listener: bool = False) -> None:
+        self.is_at_pod_listener = is_at_pod_listener
         self.machine, self.user, self.process = machine, user, machine.process
         self.answers = len(world.upstream.answers)
         self._world, self._steps_begun = world, world.steps_begun
@@ -42,4 +46,5 @@ class Visit:
         return self.process is not None and self._world.steps_begun == self._steps_begun
 
     def __str__(self) -> str:
-        return f"{self.user or 'an anonymous client'} at {self.machine.name}"
+        listener = "the listener for pods of " if self.is_at_pod_listener else ""
+        return f"{self.user or 'an anonymous client'} at {listener}{self.machine.name}"
