@@ -25,6 +25,7 @@ CONSTANTS = {
     "time to send a request": "app.server.limits:REQUEST_SECONDS",
     "time that a connection may be idle": "app.server.limits:KEEP_ALIVE_SECONDS",
     "time that a client may pause reading a response": "app.server.for_clients:STALLED_SECONDS",
+    "concurrent requests of pods for files and images": "app.routes.pods:REQUESTS_MAX",
     "concurrent preheats": "app.operations.jobs:RUNNING_MAX",
     "references in one preheat": "app.calls.documents:REFERENCES_MAX",
     "connections to `--peer-addr`": "app.server.limits:PEER_CONNECTIONS_MAX",
