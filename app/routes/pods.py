@@ -10,18 +10,23 @@ from app.routes.responses.clients import Headers, is_containerd, is_overlaybd
 from app.server.messages import App, Message, Receive, Send
 
 REQUESTS_MAX = 128
-"""How many requests of pods are handled at once; the others wait. A download with a signature or without a validator
-cannot give way to containerd's, and needs one of the 256 threads for upstreams."""
+"""How many requests of pods for files and layers are handled at once; the others wait. A download with a signature or
+without a validator cannot give way to containerd's, and needs one of the 256 threads for upstreams."""
+
+DOCUMENTS_MAX = 16
+"""The same for manifests and lists. Each is in memory until its client has read it, and may have 4 MiB."""
 
 
 def as_pod(app: App, node: Node) -> App:
     """`app`, whose routes use `node`. That must have the gate for pods, and plans that no other client has made."""
-    turns = asyncio.Semaphore(REQUESTS_MAX)
+    downloads = asyncio.Semaphore(REQUESTS_MAX)
+    documents = asyncio.Semaphore(DOCUMENTS_MAX)
 
     async def respond(scope: Message, receive: Receive, send: Send) -> None:
         scope[SEEN_NODE] = node
         scope["headers"] = _not_as_runtime(scope["headers"])
-        async with turns:
+        is_download = not scope["path"].startswith("/v2") or scope["path"].split("/")[-2] == "blobs"
+        async with downloads if is_download else documents:
             await app(scope, receive, send)
 
     return respond

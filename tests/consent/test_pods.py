@@ -2,8 +2,9 @@
 
 import asyncio
 import json
+import socket
 from collections.abc import Iterator
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import contextmanager
 from pathlib import Path
 
@@ -11,13 +12,14 @@ import pytest
 
 from app.consent.policy import POLICIES, Mode
 from app.routes import pods
-from app.routes.responses import shortcut
 from app.settings import SettingsError, load_settings
+from tests.consent.gates import LAYER, MANIFEST, Gates, held_image
 from tests.consent.in_process import LocalNode, local_node
 from tests.consent.pods import Pod, pod_options
 from tests.consent.pulls import NOW, gets, image
 from tests.consent.world import ALICE, BOB, World
 from tests.support import made
+from tests.support.oci import document
 from tests.support.origin import always, file
 from tests.support.ports import free_port
 from tests.support.trap import FORBIDDEN_HOST, trap
@@ -46,6 +48,10 @@ def test_pod_shares_the_bytes_of_other_clients(world: World, tmp_path: Path) -> 
         replies = {target: pod.ask(target) for target in public}
         assert {target: one.body for target, one in replies.items()} == public
         assert {one.headers["cache-status"] for one in replies.values()} == {"peerd; hit"}
+        table = made.content("table", 3_000_000)
+        target = f"/blobs/{world.origin.at('/table', file(table, ETag='1'))}"
+        for first in (2_999_000, 4, 1_500_000):  # As a reader of Parquet does.
+            assert pod.ask(target, headers={"Range": f"bytes={first}-{first + 999}"}).body == table[first:][:1000]
 
 
 @pytest.mark.parametrize("mode", ["auto", "upstream"])
@@ -63,11 +69,16 @@ def test_pod_never_has_the_nodes_credential(world: World, tmp_path: Path, mode: 
         assert pod.ask(f"{referrers}?ns=reg.test").status == 403
         for trouble in (None, "429", "500"):
             world.cause(trouble)
+            if trouble:
+                node.restart()  # It would repeat the pod's refusal without asking upstream.
             for target, data in private.items():
                 # Straight after the node's own response, which it repeats for a second.
                 assert (node.ask(target).body == data) == (mode == "auto") or trouble
                 assert [pod.ask(target).status, gets(pod, target, BOB)] == [404, None]
-            assert digest not in pod.ask("/v2/alice/app/manifests/v1?ns=reg.test").body.decode()
+        world.cause(None)
+        world.origin.at("/v2/alice/app/manifests/v1", always(response(500)))
+        node.restart()
+        assert digest not in pod.ask("/v2/alice/app/manifests/v1?ns=reg.test").body.decode(), "of the old tag"
 
 
 def test_outage_gives_a_pod_only_what_such_a_pod_has_got(world: World, tmp_path: Path) -> None:
@@ -214,7 +225,6 @@ def test_download_of_a_pod_waits_for_containerds(world: World, tmp_path: Path, m
 
 def test_further_requests_of_pods_wait(world: World, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(pods, "REQUESTS_MAX", 2)
-    monkeypatch.setattr(shortcut, "PLAN_SECONDS", 0.0)
     running = most = 0
 
     async def slowly(asked: Asked, wire: Wire) -> None:
@@ -229,6 +239,37 @@ def test_further_requests_of_pods_wait(world: World, tmp_path: Path, monkeypatch
     with node_and_pod(world, tmp_path) as (_, pod), ThreadPoolExecutor(5) as threads:
         assert set(threads.map(lambda target: gets(pod, target), targets)) == {b"data"}
     assert most <= 2
+
+
+def test_pod_that_does_not_read_a_manifest_keeps_its_turn(
+    world: World, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Otherwise each of its connections could hold one in the node's memory."""
+    monkeypatch.setattr(pods, "DOCUMENTS_MAX", 1)
+    large = document(**json.loads(world.images["open/app"].manifest), annotations={"text": "x" * 4_000_000})
+    world.origin.manifest("open/app", large, "large")
+    target = "/v2/open/app/manifests/large?ns=reg.test"
+    with node_and_pod(world, tmp_path) as (_, pod), ThreadPoolExecutor(1) as thread:
+        with socket.socket() as slow:
+            slow.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
+            slow.setsockopt(socket.IPPROTO_TCP, socket.TCP_MAXSEG, 536)  # Keeps the node's socket buffer small too.
+            slow.connect((pod.host, pod.port))
+            slow.sendall(f"GET {target} HTTP/1.1\r\nHost: node\r\n\r\n".encode())
+            assert slow.recv(12) == b"HTTP/1.1 200"
+            second = thread.submit(gets, pod, "/v2/")
+            assert gets(pod, file_at(world, "open")) == world.files["open"]
+            assert not wait([second], timeout=0.3).done
+        assert second.result() == b"{}"
+        assert gets(pod, target) == large
+
+
+async def test_pod_gets_no_imported_image(gates: Gates, monkeypatch: pytest.MonkeyPatch) -> None:
+    holder, other = await gates.node(), await gates.node()
+    monkeypatch.setitem(POLICIES, Mode.AUTO, POLICIES[Mode.AUTO].for_pods())
+    for_pods = await gates.node()
+    holder.images.append(held_image(MANIFEST, LAYER, is_imported=True))
+    gates.begin_outage()
+    assert [await one.admits(LAYER) for one in (for_pods, other, for_pods)] == [False, True, False]
 
 
 def test_nothing_is_open_by_default(world: World, tmp_path: Path) -> None:
