@@ -111,10 +111,12 @@ class Access:
             raise
 
     async def _check_plain(self, location: FileAtUrl) -> None:
-        """A refused client may have been served by its plain request, whose grant it would still use in an outage."""
+        """A refused client may have been served by its plain request, whose grant it would still use in an outage.
+
+        That grant may count only at the other listener, so it is enough that nodes know a version.
+        """
         subject, file = self.requests.file(location)
-        known = await file.last_known(subject.client)
-        if known is not None and await self.gate.fallbacks.may_read(subject, subject.client, known):
+        if await file.last_known(subject.client) is not None:
             await self._library.resolver.expire(Name.of_url(location.url))
             with suppress(PeerdError):
                 await self.gate.admit(subject, file)

@@ -97,22 +97,26 @@ def test_outage_gives_a_pod_only_what_such_a_pod_has_got(world: World, tmp_path:
 
 
 @pytest.mark.parametrize("refused", ["pod", "local client"])
-@pytest.mark.parametrize("what", ["password", "public file"])
+@pytest.mark.parametrize("what", ["password", "public file", "token in a header", "password and a default header"])
 def test_refusal_at_one_listener_holds_at_the_other(world: World, tmp_path: Path, refused: str, what: str) -> None:
     """The other one still remembers upstream's consent, which must not count as the newer answer."""
-    layer = list(image(world, "alice/app"))[-1]
-    request = (layer, ALICE) if what == "password" else (file_at(world, "open"), None)
+    target, headers = {
+        "password": (list(image(world, "alice/app"))[-1], {"Authorization": ALICE}),
+        "public file": (file_at(world, "open"), {}),
+        "token in a header": (file_at(world, "team"), {"Private-Token": "alice"}),
+        "password and a default header": (file_at(world, "team"), {"Authorization": ALICE, "Accept-Language": "en"}),
+    }[what]
     with node_and_pod(world, tmp_path) as (node, pod):
         first, second = (node, pod) if refused == "pod" else (pod, node)
-        assert gets(first, *request)
+        assert gets(first, target, **headers)
         world.revoked.add(ALICE)
         world.origin.at("/files/open", always(world.refusal))
-        assert gets(second, *request) is None
-        gets(first, *request)
+        assert gets(second, target, **headers) is None
+        gets(first, target, **headers)
         world.cause("500")
         world.origin.at("/files/open", always(response(500)))
         node.restart()
-        assert [gets(node, *request), gets(pod, *request)] == [None, None]
+        assert [gets(client, target, **headers) for client in (node, pod)] == [None, None]
 
 
 def test_other_hosts_get_403_that_names_the_option(world: World, tmp_path: Path) -> None:
@@ -148,8 +152,23 @@ def test_cache_does_not_lead_a_pod_to_another_host(world: World, tmp_path: Path)
         for answer, statuses in ((redirect, [403, 403]), (response(500), [404, 502])):
             world.origin.at(layer.partition("?")[0], always(answer))
             targets = [layer, f"/blobs/{world.origin.at('/moved', always(answer))}"]
-            assert [node.ask(target).body for target in targets] == [data, data]
-            assert [pod.ask(target).status for target in targets] == statuses
+            for headers in ({}, {"Accept-Language": "en"}):
+                assert [node.ask(target, headers=headers).body for target in targets] == [data, data]
+                assert [pod.ask(target, headers=headers).status for target in targets] == statuses
+
+
+def test_token_in_a_header_stays_with_the_pods_host(world: World, tmp_path: Path) -> None:
+    store = world.own.at("/stored", file(b"asset", ETag='"1"'))
+
+    async def release(asked: Asked, wire: Wire) -> None:
+        await wire.send(response(302, Location=store) if "private-token" in asked.headers else response(404))
+
+    target = f"/blobs/{world.origin.at('/release', release)}"
+    with node_and_pod(world, tmp_path, "--pod-hosts", world.own.netloc) as (_, pod):
+        assert gets(pod, target, **{"Private-Token": "alice", "Accept": "a/b"}) == b"asset"
+        assert gets(pod, target, Accept="a/b") is None
+    at_store = {(one.headers.get("private-token"), one.headers["accept"]) for one in world.own.asked_for("/stored")}
+    assert at_store == {(None, "a/b")}
 
 
 def test_listed_token_server_and_store_are_used(world: World, tmp_path: Path) -> None:
