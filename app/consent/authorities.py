@@ -182,7 +182,8 @@ class FileAuthority(Authority[ResolvedFile]):
         return await self._version_in_outage(identity, known)
 
     def _asked_by(self, identity: Identity) -> FileAtUrl:
-        return replace(self._location, authorization=identity.authorization, headers=identity.headers)
+        is_kept = self._subject.scope in self._gate.kept.scopes()
+        return replace(self._location, authorization=identity.authorization, headers=identity.headers, is_kept=is_kept)
 
     async def _is_here(self, identity: Identity, known: Resolution) -> bool:
         if not self._library.keys.has_whole(self._location.url, known):

@@ -48,8 +48,9 @@ class Variants:
         return not is_proof and file_headers.is_private(version.headers) and not file_headers.is_private(plain.headers)
 
     async def note(self, location: FileAtUrl, version: Resolution) -> None:
-        """Store the version of a variant for an outage."""
-        await self._library.resolver.store(await self.name_of(location, is_accepted=True), version)
+        """Store the version of a variant for an outage, if it can be cached."""
+        if version.validator is not None:
+            await self._library.resolver.store(await self.name_of(location, is_accepted=True), version)
 
     async def name_of(self, location: FileAtUrl, *, is_accepted: bool) -> Name:
         """The name under which the version for a request is stored. `is_accepted` as in `Fingerprints.of`."""

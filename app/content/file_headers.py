@@ -138,7 +138,7 @@ def may_be_stored(response: Fields, *, is_shared: bool) -> bool:
 def fresh_seconds(response: Fields) -> float:
     """How long upstream allows a response to be reused without a new request (RFC 9111, section 4.2.1)."""
     directives = _directives(response)
-    if directives.get("no-cache") == "":
+    if directives.get("no-cache") == "" or "no-store" in directives:
         return 0.0
     seconds = directives.get("s-maxage", directives.get("max-age", ""))
     return float(seconds) if _MAX_AGE.fullmatch(seconds) else math.inf

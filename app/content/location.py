@@ -101,6 +101,7 @@ class FileAtUrl:
         size: in bytes, if the server that named the digest also named the size.
         repository: the model hub's repository that has the file; only for display.
         is_private: whether only clients that upstream accepted may read it, so that its digest is no key.
+        is_kept: whether the operator's list names the URL, which overrules what upstream says about caching it.
         headers: those of the client that go to upstream. Each may be a credential, or select the content.
         azure_version: the client's `x-ms-version`, without which Azure Storage refuses a token. It selects nothing.
         user_agent: the client's. It becomes one of `headers` only if upstream says that the file depends on it.
@@ -112,6 +113,7 @@ class FileAtUrl:
     size: int | None = field(default=None, compare=False)
     repository: str | None = field(default=None, compare=False)
     is_private: bool = False
+    is_kept: bool = False
     headers: Fields = field(default=(), repr=False)
     azure_version: str | None = field(default=None, compare=False)
     user_agent: str | None = field(default=None, compare=False)

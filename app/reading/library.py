@@ -352,11 +352,15 @@ class Library:
 
 
 def _by_cache_control(location: FileAtUrl, stat: Stat) -> Stat:
-    """What upstream has reported of a file, without the validator if it must not be cached."""
+    """What upstream has reported of a file. If it must not be cached, its ETag is no validator, but only a header."""
     if digest_in_path(location.url) is not None:  # A layer never changes, whatever its store says about the URL.
         return replace(stat, headers=tuple(field for field in stat.headers if field[0] != "cache-control"))
-    is_shared = location.credential is None and not (stat.validator is not None and stat.validator.is_unique)
-    return stat if may_be_stored(stat.headers, is_shared=is_shared) else replace(stat, validator=None)
+    if stat.validator is None or (location.is_kept and location.credential is None):
+        return stat
+    if may_be_stored(stat.headers, is_shared=location.credential is None and not stat.validator.is_unique):
+        return stat
+    etag = () if stat.validator.etag is None else (("etag", stat.validator.etag),)
+    return replace(stat, validator=None, headers=tuple(sorted((*stat.headers, *etag))))
 
 
 def _stat_of(version: Resolution) -> Stat:

@@ -56,7 +56,8 @@ async def get_file(request: Request, *, authorization: str | None, **asked: Unpa
     if found.content.stat.size == 0 and request.method == "GET" and "x-ms-range" in request.headers:
         raise RangeNotSatisfiable(0)  # Azure's SDKs recognise an empty blob by this.
     asked["range_"] = request.headers.get("x-ms-range", asked["range_"])
-    return await answer_file(request, found, node.access, asked, dict(found.content.stat.headers))
+    named = {"ETag" if name == "etag" else name: value for name, value in found.content.stat.headers}
+    return await answer_file(request, found, node.access, asked, named)
 
 
 async def _find_for_overlaybd(node: Node, location: FileAtUrl) -> Found:

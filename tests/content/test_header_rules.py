@@ -58,6 +58,7 @@ def test_vary_of_a_redirect_counts() -> None:
         ("max-age=5, s-maxage=2", 2),
         ("max-age=soon", math.inf),
         ("no-cache, max-age=5", 0),
+        ("no-store", 0),
         ('no-cache="set-cookie"', math.inf),
     ],
 )

@@ -1,13 +1,17 @@
 """A file through `/blobs` is the one that upstream gives to the client's headers, and equal files cost one copy."""
 
+import json
 from collections.abc import Callable, Mapping
 from pathlib import Path
 
 import pytest
 
+from tests.consent.in_process import LocalNode, local_node
+from tests.consent.pulls import NOW
 from tests.support import made
 from tests.support.nodes import Node, running_nodes, wait_until_agreed
 from tests.support.origin import Origin, always, file
+from tests.support.waiting import wait_until
 from tests.upstream.conversation import Asked, Script, Wire, response
 
 pytestmark = pytest.mark.system
@@ -42,7 +46,7 @@ def downloads(origin: Origin, path: str) -> int:
     return sum(asked.headers.get("range") != "bytes=0-0" for asked in origin.asked_for(path))
 
 
-def body(node: Node, url: str, headers: Mapping[str, str] | None = None) -> bytes | int:
+def body(node: Node | LocalNode, url: str, headers: Mapping[str, str] | None = None) -> bytes | int:
     """The file, or else the status."""
     reply = node.ask(f"/blobs/{url}", headers=headers)
     return reply.body if reply.status == 200 else reply.status
@@ -77,6 +81,13 @@ def test_header_selects_the_file(
     for node in nodes:
         assert [body(node, url, headers) for headers in ({}, {name: "a/b"}, {})] == [usual, other, usual]
     assert downloads(origin, path) == 2
+
+
+@pytest.mark.parametrize("value", ["", "caf\xc3\xa9", "\xff", "a\tb"])
+def test_value_of_a_header_arrives_unchanged(origin: Origin, nodes: list[Node], value: str) -> None:
+    path = f"/value/{len(value)}"
+    assert body(nodes[0], origin.at(path, file(b"data", ETag=HASH)), {"X-Name": value}) == b"data"
+    assert origin.asked_for(path)[0].headers["x-name"] == value
 
 
 def test_header_cannot_replace_the_copy_of_others(origin: Origin, nodes: list[Node]) -> None:
@@ -145,6 +156,27 @@ def test_what_must_not_be_shared_is_passed_on(
     url = origin.at(f"/stored/{case}", file(b"stored?", **sent))
     assert [body(nodes[0], url, headers) for _ in range(2)] == [b"stored?"] * 2
     assert downloads(origin, f"/stored/{case}") == copies
+    # S3's SDKs send the ETag back with each range.
+    reply = nodes[0].ask(f"/blobs/{url}", headers={**headers, "If-Match": sent["ETag"], "Range": "bytes=1-2"})
+    assert (reply.status, reply.body, reply.headers["etag"]) == (206, b"to", sent["ETag"])
+
+
+def test_kept_file_is_stored_whatever_its_headers_say(origin: Origin, tmp_path: Path) -> None:
+    cases = {"no-store": {"Cache_Control": "no-store"}, "private": {"Cache_Control": "private"}, "any": {"Vary": "*"}}
+    urls = [origin.at(f"/kept/{name}", file(b"kept", ETag=BY_TIME, **sent)) for name, sent in cases.items()]
+    (keep := tmp_path / "keep.json").write_text(json.dumps({"keep": [{"url": url} for url in urls]}))
+    with local_node(tmp_path, *NOW, "--keep-file", str(keep)) as node:
+
+        def ready() -> int:
+            return sum(bool(one["ready_nodes"]) for one in json.loads(node.ask("/api/v1/goals").body)["goals"])
+
+        wait_until(lambda: ready() == len(urls), "keeping")
+        assert [body(node, url) for url in urls] == [b"kept"] * 3
+        assert [downloads(origin, f"/kept/{name}") for name in cases] == [1] * 3
+        for name in cases:
+            origin.at(f"/kept/{name}", always(response(500)))
+        node.restart()
+        assert [body(node, url, headers) for url in urls for headers in ({}, AS_FILE)] == [b"kept"] * 6
 
 
 def test_file_with_no_cache_is_checked_each_time(origin: Origin, nodes: list[Node]) -> None:
