@@ -18,6 +18,10 @@ class Pod:
     def netloc(self) -> str:
         return f"{self.host}:{self.port}"
 
+    @property
+    def name(self) -> str:
+        return f"a pod at {self.netloc}"
+
     def ask(self, target: str, *, method: str = "GET", headers: Mapping[str, str] | None = None) -> Reply:
         with Wire(self.host, self.port) as wire:
             return wire.ask(target, method=method, headers=headers)

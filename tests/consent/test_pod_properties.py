@@ -9,7 +9,7 @@ import pytest
 
 from tests.consent.pods import Pod, pod_options
 from tests.consent.pulls import NOW, image
-from tests.consent.world import ALICE, OUTAGES, TROUBLES, Request, World, running_world
+from tests.consent.world import ALICE, DEFAULT_HEADER, OUTAGES, TROUBLES, Request, World, running_world
 from tests.support.nodes import running_nodes
 from tests.support.origin import file
 from tests.support.ports import free_port
@@ -34,6 +34,7 @@ def test_pods_get_what_upstream_gives_to_their_own_request(seed: int, tmp_path: 
         with running_nodes(tmp_path, 2, *options, each=[pod_options(world, pod) for pod in pods]) as nodes:
             of_nodes = _only_for_nodes(world)
             requests = [one for one in world.requests() if not one.target.startswith("/hf/")]
+            requests += world.requests_with_headers()
             entitled = [one for one in requests if one.expected is not None]
             served: set[tuple[Pod, Request]] = set()
             was_limited = False
@@ -49,7 +50,7 @@ def test_pods_get_what_upstream_gives_to_their_own_request(seed: int, tmp_path: 
                     assert not is_owed, f"an entitled pod is refused: {what}"
                 counts[reply.status < 400, world.trouble is None] += 1
 
-            for _ in range(ROUNDS):
+            for round_ in range(ROUNDS):
                 world.cause(None)
                 got = [*of_nodes, *rng.sample(entitled, 10)]
                 for request in got:
@@ -62,7 +63,7 @@ def test_pods_get_what_upstream_gives_to_their_own_request(seed: int, tmp_path: 
                 tries += rng.sample(others, min(8, len(others))) + rng.sample(requests, 8)
                 for request in rng.sample(tries, len(tries)):
                     ask(rng.choice(pods), request)
-                if rng.random() < 0.5:
+                if round_ and rng.random() < 0.5:
                     (node := rng.choice(nodes)).program.end()
                     node.program.start_again()
                 world.cause(rng.choice(TROUBLES if counts[True, False] else OUTAGES))
@@ -83,4 +84,5 @@ def _only_for_nodes(world: World) -> list[Request]:
         await wire.send(response(500) if world.trouble else response(307, Location=inner))
 
     found = {**image(world, "alice/app"), f"/blobs/{world.origin.at('/moved', moved)}": data}
-    return [Request(target, None, expected) for target, expected in found.items()]
+    requests = [Request(target, None, expected) for target, expected in found.items()]
+    return [*requests, replace(requests[-1], header=DEFAULT_HEADER)]

@@ -277,7 +277,7 @@ EXAMPLES = {
         *(_step("pull", "a", user, FILE, then=1) for user in ("alice", "bob", "eve", None)),
         NO_OUTAGE,
         *(_step("revoke", user, then=3) for user in ("alice", "bob")),
-        *(_step("pull", "c", user, FILE, then=1) for user in ("alice", "bob")),
+        *(_step("read_in_pod", "c", user, FILE, then=3) for user in ("alice", "bob")),
         OUTAGE,
         *(_step("pull", "c", user, FILE, then=1) for user in ("alice", "bob")),
     ),

@@ -24,6 +24,11 @@ FAULTS = {
     "pod-is-a-local-client": _fault(
         1, {"read_in_pod"}, ("assembly.py", "replace(node, access=consent.pod_access,", "replace(node,")
     ),
+    "refusal-covers-only-its-headers": _fault(
+        2,
+        {"revoke", "read_in_pod", "files/data:1"},
+        ("consent/access.py", "await self._check_plain(location.plain)", "pass"),
+    ),
     "cached-counts-as-open": _fault(
         1,
         {"damage all", "damage consent", "read None", "outage before damage"},

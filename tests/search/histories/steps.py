@@ -172,6 +172,7 @@ class _Choices:
             (1, 1, self._rescue()),
             (2, 0, self._refusal_of_a_token()),
             (2, 0, self._closing_of_the_file()),
+            (2, 0, self._refusal_at_one_listener()),
         ]
 
     def failing_update(self) -> list[Step]:
@@ -225,6 +226,13 @@ class _Choices:
         client = self.client_node(), self.user(), MODEL
         gated, revoked = Step("make_private", (repository_of(MODEL),)), Step("revoke", (client[1],), 2)
         return [gated, Step("pull", client, 2), revoked, Step(self.rng.choice(("read", "read", "pull")), client, 3)]
+
+    def _refusal_at_one_listener(self) -> list[Step]:
+        """The token for the file is in a header of its own, or next to one that means nothing (`file_headers`)."""
+        client = self.client_node(), self.user(), FILE
+        accepted, refused = (Step(kind, client, 3) for kind in self.rng.choices(("pull", "read_in_pod"), k=2))
+        closed, revoked = Step("make_private", (repository_of(FILE),)), Step("revoke", (client[1],), 3)
+        return [closed, accepted, revoked, refused]
 
     def _closing_of_the_file(self) -> list[Step]:
         node = self.client_node()

@@ -18,6 +18,7 @@ SEEDS = range(SEED, SEED + sized(1, soak=100))
 
 FOUND_BY = {
     "pod-is-a-local-client": "pod-asks-for-what-the-node-may-read",
+    "refusal-covers-only-its-headers": "tokens-for-a-file-are-revoked",
     "access-belongs-to-a-password": "password-is-renewed",
     "passing-401-is-for-ever": "logins-fail-after-a-deletion",
     "newest-name-wins": "tag-moves-before-an-outage",
