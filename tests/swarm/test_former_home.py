@@ -96,6 +96,16 @@ def test_new_home_gives_way_if_they_have_granted_each_other_the_lease() -> None:
     assert asking.next() == Ask(FORMER.name, Role.HOLDER)
 
 
+def test_former_home_that_is_the_home_of_this_zone_names_a_lease_holder_in_another() -> None:
+    me, former = (replace(one, zone="here") for one in (ASKER, FORMER))
+    others = [former, *(replace(one, zone="there") for one in (HOME, EARLY))]
+    asking = selector(FakeView(Roster.of(me, others, new_after=NEW_AFTER)))
+    for home, alternates in ((FORMER, [EARLY.name]), (HOME, []), (FORMER, [EARLY.name])):
+        assert asking.next() == Ask(home.name, Role.HOME)
+        asking.answered(home.name, Reply(ReplyKind.LEASE, alternates))
+    assert (asking.next(), asking.without()) == (Ask(EARLY.name, Role.HOME), {me.name})
+
+
 def test_upstream_is_asked_after_three_former_homes_have_failed() -> None:
     asking = selector(FakeView(roster_of(HOME)))
     for former in (FORMER, NEXT, EARLY):

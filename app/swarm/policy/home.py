@@ -153,10 +153,18 @@ class Roster:
         home = self.members.home(chunk, zone=None, without=without)
         if home is None or home.name not in self.new:
             return None
-        if former := self.members.home(chunk, zone=None, without=self.new.union(without)):
+        if former := self._old_members.home(chunk, zone=None, without=without):
             return former
-        oldest = min((one for one in self.members.members if one.name not in without), key=lambda one: one.life)
+        oldest = next(one for one in self._by_age if one.name not in without)
         return None if oldest == home else oldest
+
+    @cached_property
+    def _old_members(self) -> Rendezvous:
+        return Rendezvous(one for one in self.members.members if one.name not in self.new)
+
+    @cached_property
+    def _by_age(self) -> list[Member]:
+        return sorted(self.members.members, key=lambda one: one.life)
 
     def ahead(self, name: int, *, without: Collection[str]) -> list[Member]:
         """Return the nodes to ask about a tag: the first that precede this one in its cells, then over all zones."""

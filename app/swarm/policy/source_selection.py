@@ -318,7 +318,9 @@ class SourceSelector:
             self._waited = self._waited + reply.held_seconds
             self._rounds = 0
         self._note_silence(member, reply)
-        match reply.answer:
+        # After the last home, a lease holder in another zone may be waiting for this node, like any other.
+        is_taken = reply.answer is ReplyKind.LEASE and alternates and self._is_after_last_home
+        match ReplyKind.TAKEN if is_taken else reply.answer:
             case ReplyKind.LEASE:
                 self._leases_of.add(member)
                 self._has_lease_after_last_home |= self._is_after_last_home
@@ -473,7 +475,7 @@ class SourceSelector:
     def _turn_at_former_home(self, roster: Roster, gone: frozenset[str]) -> _Turn | None:
         """Return the former home, or its lease holder. That is asked like a home too, because it may be waiting."""
         former = roster.former_home(self.chunk_hash, without=gone)
-        if former is None or former.name in self._leases_of or self._has_lease_after_last_home:
+        if former is None or self._has_lease_after_last_home:
             return None
         is_me = former == roster.me
         lease_holder = self.view.lease_holder(self.chunk) if is_me else self._lease_holders.get(former.name)
