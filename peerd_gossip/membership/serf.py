@@ -45,7 +45,8 @@ EXPECTED_SYNC_S = 0.05
 
 NEWS_S = 0.3
 """Serf passes on a join as a rumour, which can miss an agent. That one would learn of it only with its next exchange of
-lists, up to 30 s later. So it exchanges them at once if a node that has contacted this one is unknown for this long."""
+lists, up to 30 s later. So it exchanges them at once if a node that has contacted this one is unknown for this long.
+Among more than ten agents, the time grows with the logarithm of their number, as that of a rumour does."""
 
 EXCHANGE_PAUSE_S = 0.01
 """After such an exchange, for each agent in the list."""
@@ -264,7 +265,7 @@ class SerfMembership:
         async with self._connect() as listening, self._connect() as joining, owned_tasks() as tasks:
             tasks.start(self._events(listening, me, report), name="serf events")
             tasks.start(self._keep_joining(joining, me, report), name="serf join")
-            tasks.start(self._keep_catching_up(joining), name="serf catch-up")
+            tasks.start(self._keep_catching_up(), name="serf catch-up")
             while True:
                 self._sync_now.clear()
                 await self._keep_tags(client, me)
@@ -380,16 +381,20 @@ class SerfMembership:
                     await client.force_leave(name)
             await sleep_until_set(self._join_now, join_at - self._clock())
 
-    async def _keep_catching_up(self, client: SerfClient) -> None:
+    async def _keep_catching_up(self) -> None:
         """Let the agent exchange lists with another if it has missed the join of an expected member."""
         while True:
             await self._is_expecting.wait()
             self._is_expecting.clear()
             expected, self._expected = self._expected, set()
-            await asyncio.sleep(NEWS_S)
+            await asyncio.sleep(NEWS_S * math.log10(max(len(self._live_agents), 10)))
             if missed := expected.difference(self._missed, (member.name for member in self._members.values())):
                 self._missed.update(dict.fromkeys(missed))
-                await self._nodes.exchange_lists(client, self._live_agents)
+                try:
+                    async with self._connect() as client:  # A slow join would hold up all requests of a connection.
+                        await self._nodes.exchange_lists(client, self._live_agents)
+                except (SerfError, SerfUnavailable) as error:
+                    log.debug("no lists were exchanged to find %s: %s", min(missed), error)
                 self._sync_now.set()
                 await asyncio.sleep(EXCHANGE_PAUSE_S * len(self._live_agents))
 

@@ -4,6 +4,7 @@ An agent dials the addresses of a join one after the other, up to ten seconds ea
 gets a single address, at which a `Search` has just found a running program.
 """
 
+import asyncio
 import logging
 import random
 from collections.abc import Awaitable, Callable, Sequence
@@ -81,6 +82,7 @@ class JoinList:
         self._rng = rng
         self._probe = probe
         self._outages = Outages(clock=clock)
+        self._joining = asyncio.Lock()  # The time-out of a join must not include its wait for another.
         self._is_isolated = False  # An attempt has reached no node, and the log says so.
 
     async def join_some(
@@ -115,7 +117,7 @@ class JoinList:
                 break
             used.add(address)
             try:
-                await client.join([address], timeout_s=JOIN_S)
+                await self._join(client, address)
             except SerfError as error:
                 failures[address] = " ".join(str(error).split())
             else:
@@ -128,14 +130,15 @@ class JoinList:
             await self._log(client, "; ".join(f"{address}: {failures[address]}" for address in failed[:REASONS_MAX]))
 
     async def exchange_lists(self, client: SerfClient, group: AbstractSet[str]) -> None:
-        """Join a random agent of the `group` again, which gives ours all members that the other one knows."""
+        """Join a random agent of the `group` again, to get its members. Raises SerfError and SerfUnavailable."""
         others = sorted(set(group) - self._own)
         search = Search(connect_s=CONNECT_S, probe=self._probe)
         if address := await search.first(self._rng.sample(others, min(len(others), FIRST_WAVE))):
-            try:
-                await client.join([address], timeout_s=JOIN_S)
-            except SerfError as error:
-                log.debug("no lists were exchanged with %s: %s", address, error)
+            await self._join(client, address)
+
+    async def _join(self, client: SerfClient, address: str) -> None:
+        async with self._joining:
+            await client.join([address], timeout_s=JOIN_S)
 
     def reached(self) -> None:
         """Our agent knows another one that is alive."""
