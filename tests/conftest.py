@@ -15,13 +15,13 @@ import pytest
 
 from app.cache import folios
 from app.cache.open_file import OpenFile
-from tests.support import late_threads, needs, tiers
+from tests.support import late_threads, needs, stretching, tiers
 from tests.support.blob_store import BlobStore, running_blob_store
 from tests.support.nodes import Node, running_nodes
 from tests.support.origin import Origin
 from tests.support.program import RUNNING
 from tests.support.registry import Registry, running_registry
-from tests.support.seeds import SEED
+from tests.support.seeds import SEED, sized
 from tests.support.tables import figures, print_slowest_files, print_tables
 from tests.upstream.certificates import Authority
 
@@ -158,13 +158,16 @@ def pytest_configure(config: pytest.Config) -> None:
         config.pluginmanager.register(tiers.Progress(config), "tiers")
     config.addinivalue_line("markers", "internet: downloads a model, an image or packages from outside this machine")
     # By default, hypothesis fails a test whose example takes 200 ms, as any can on a busy machine.
-    hypothesis.settings.register_profile("busy", deadline=None, suppress_health_check=[hypothesis.HealthCheck.too_slow])
+    hypothesis.settings.register_profile(
+        "busy", deadline=None, suppress_health_check=[hypothesis.HealthCheck.too_slow], max_examples=sized(40, soak=400)
+    )
     hypothesis.settings.load_profile("busy")
     # A script that starts tests in the background makes them and all their children ignore SIGINT.
     signal.signal(signal.SIGINT, signal.default_int_handler)
 
 
 def pytest_sessionstart(session: pytest.Session) -> None:
+    stretching.remember_results()
     if session.config.getoption("--late-threads"):
         late_threads.switch_on()
 

@@ -7,9 +7,7 @@ network namespaces. If the launcher differs in anything else, it starts the real
 
 import atexit
 import contextlib
-import copy
 import ctypes
-import functools
 import gc
 import importlib
 import logging
@@ -31,6 +29,17 @@ _READ_AT_START = (
     *(b"PYTHONPATH", b"PYTHONHASHSEED", b"PYTHONIOENCODING", b"PYTHONWARNINGS", b"PYTHONPROFILEIMPORTTIME"),
     *(b"LC_ALL", b"LD_PRELOAD"),
 )
+_IMPORTED_ON_FIRST_USE = (
+    *("app.kubernetes.api", "anyio._backends._asyncio", "uvicorn.lifespan.off"),
+    *("_strptime", "grpc._channel", "rich._emoji_codes"),
+)
+_VALIDATED = (
+    ("app.cache.layout", "Meta"),
+    ("app.content.manifest_document", "BlobDescriptor"),
+    ("app.content.manifest_document", "Platform"),
+    ("app.content.names", "Resolution"),
+)
+"""What nearly each node reads or writes as JSON, apart from the documents of calls."""
 _libc = ctypes.CDLL(None, use_errno=True)
 
 
@@ -62,46 +71,32 @@ class _Process:
         ]
 
 
-def _analyse_routes_once() -> None:
-    """Remember FastAPI's analysis of each route function's parameters and responses.
-
-    FastAPI does it when a route is defined, and again for each application. That would be half of a node's start.
-    """
+def _compute_once() -> None:
+    """Fill the memories that each process would fill on first use. That would be half of a node's start."""
     routing = importlib.import_module("fastapi.routing")
-    analysed = functools.cache(routing.get_dependant)
-
-    def get_dependant(**route: object) -> object:
-        dependant = copy.copy(analysed(**route))
-        dependant.dependencies = list(dependant.dependencies)  # The caller adds to these.
-        return dependant
-
-    routing.get_dependant = get_dependant
-    routing.create_model_field = functools.cache(routing.create_model_field)
-
-
-def _prepare_routes() -> None:
-    """Fill these memories, and that of `re`, with what each node would compute until its first response."""
-    app = importlib.import_module("fastapi").FastAPI()
     for router in importlib.import_module("app.api.routers").routers:
-        app.include_router(router)
-    for route in app.routes:
-        route.matches({"type": "http", "method": "GET", "path": "/no/such/path", "headers": []})
+        for route in router.routes:
+            routing._extract_endpoint_context(route.endpoint)  # This parses the function's source.
+    importlib.import_module("app.settings").Settings.model_rebuild()
     calls = importlib.import_module("app.calls.table")
+    kinds = [getattr(importlib.import_module(module), name) for module, name in _VALIDATED]
     for call in vars(calls).values():
         if type(call) is calls.Call:
             importlib.import_module("starlette.routing").compile_path(call.path)
+            kinds += [call.request, call.response]
+    for kind in kinds:
+        importlib.import_module("app.content.json_text")._adapter(kind)
 
 
 def _load() -> None:
     # As `peerd serve` sets them before it imports gRPC.
     os.environ.update(GRPC_VERBOSITY="ERROR", GRPC_ENABLE_FORK_SUPPORT="0")
-    _analyse_routes_once()
     commands = importlib.import_module("app.cli.commands")
     for module in pkgutil.iter_modules(commands.__path__, "app.cli.commands."):
         importlib.import_module(module.name)
-    for name in ("app.main", "app.kubernetes.api", "anyio._backends._asyncio", "uvicorn.lifespan.off", "peerd"):
+    for name in ("peerd", "app.main", *_IMPORTED_ON_FIRST_USE):
         importlib.import_module(name)
-    _prepare_routes()
+    _compute_once()
     gc.freeze()
 
 
@@ -238,6 +233,7 @@ def _main() -> None:
 
     if "--late-threads" in sys.argv:
         _delay_threads()
+    importlib.import_module("stretching").remember_results()
     del sys.path[0]  # This file's folder, whose modules would hide others.
     _load()
     _serve(socket.socket(fileno=int(sys.argv[1])))
