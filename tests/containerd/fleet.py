@@ -75,7 +75,7 @@ class Pull:
     def wait_until_transferred(self, sent_bytes: int, transferred: Callable[[], int]) -> None:
         """Wait until the node has sent more than this. Fails if the pull ends first."""
         self.node.program.wait_until(
-            lambda: transferred() > sent_bytes or self.process.poll() is not None, "within a layer"
+            lambda: transferred() > sent_bytes or self.process.poll() is not None, "within a layer", pause=0.05
         )
         assert self.process.poll() is None, "the pull ended too early"
 
@@ -147,8 +147,10 @@ class Machine:
     def served(self) -> dict[str, float]:
         """Bytes that the node has sent to its clients so far, by source, once its transfers have ended."""
         self.node.wait_until_idle()
-        sources = ("cache", "containerd", "peer", "upstream")
-        return {source: self.node.metric("peerd_served_bytes_total", source=source) for source in sources}
+        served = dict.fromkeys(("cache", "containerd", "peer", "upstream"), 0.0)
+        for sample in self.node.samples("peerd_served_bytes_total"):
+            served[sample.labels["source"]] += sample.value
+        return served
 
     def written(self) -> int:
         """Bytes that the node has written to files on a disk, even if they never reached it (proc(5), write_bytes)."""

@@ -142,11 +142,11 @@ def test_cancelled_pull_is_resumed_by_a_slow_containerd(fleet: Fleet) -> None:
 
     fleet.registry.host.limit(1)
     with pulling_image(machine.containerd.socket, name):
-        wait_until(lambda: machine.transferred() > 10_000, "within the layer")
+        wait_until(lambda: machine.transferred() > 10_000, "within the layer", pause=0.05)
     assert ended_pull(machine, name)["state"] == "abandoned"
 
     with pulling_image(machine.containerd.socket, name) as call:
-        wait_until(lambda: latest()["state"] == "running")
+        wait_until(lambda: latest()["state"] == "running", pause=0.05)
         with machine.containerd.paused():
             fleet.registry.host.limit(10_000)
             wait_until(

@@ -5,12 +5,14 @@ import re
 import subprocess
 import threading
 import urllib.parse
-import urllib.request
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
+from functools import partial
 from pathlib import Path
 from typing import Any
+
+import pytest
 
 from tests.containerd.network import Host
 from tests.support import yaml_texts
@@ -18,6 +20,7 @@ from tests.support.needs import installed
 from tests.support.nodes import Node
 from tests.support.ports import free_port
 from tests.support.program import Program
+from tests.support.wire import Wire
 
 ROOT = Path(__file__).parents[2]
 RULES = ROOT / "deploy/prometheus/alerts.yaml"
@@ -79,7 +82,7 @@ class Prometheus:
     """A running Prometheus."""
 
     program: Program
-    address: str
+    port: int
     targets: Path
     host: Host | None
     _scraped: dict[str, list[Node]] = field(default_factory=dict)
@@ -119,22 +122,24 @@ class Prometheus:
 
     def wait_until(self, holds: Callable[[], bool], what: str, *, pause: float = LOOK_SECONDS) -> None:
         """`Program.wait_until`, often enough for short alerts. A failure shows the alerts' states."""
-
-        def look() -> tuple[bool, set[tuple[str, str]]]:
-            return holds(), {(alert["labels"]["alertname"], alert["state"]) for alert in self._ask("alerts")["alerts"]}
-
-        self.program.wait_until(look, what, holds=lambda seen: seen[0], seconds=HOLDS_WITHIN_SECONDS, pause=pause)
+        try:
+            self.program.wait_until(holds, what, seconds=HOLDS_WITHIN_SECONDS, pause=pause)
+        except pytest.fail.Exception as failure:
+            if self.program.runs:
+                failure.add_note(
+                    str({(one["labels"]["alertname"], one["state"]) for one in self._ask("alerts")["alerts"]})
+                )
+            raise
 
     def _ask(self, what: str, **arguments: str) -> dict[str, Any]:
-        url = f"http://{self.address}/api/v1/{what}?{urllib.parse.urlencode(arguments)}"
-
-        def answer() -> dict[str, Any]:
-            opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
-            with opener.open(url, timeout=20) as response:
-                data: dict[str, Any] = json.load(response)["data"]
-                return data
-
-        return self.host.inside(answer) if self.host else answer()
+        """Raises OSError."""
+        connect = partial(Wire, "127.0.0.1", self.port)
+        with self.host.inside(connect) if self.host else connect() as wire:
+            reply = wire.ask(f"/api/v1/{what}?{urllib.parse.urlencode(arguments)}")
+        if reply.status != 200:
+            raise OSError(f"Prometheus answered {reply.status}: {reply.body!r}")
+        data: dict[str, Any] = json.loads(reply.body)["data"]
+        return data
 
 
 @contextmanager
@@ -152,24 +157,24 @@ def running_prometheus(folder: Path, host: Host | None = None) -> Iterator[Prome
         ],
     }
     (folder / "prometheus.yml").write_text(json.dumps(config))
-    address = f"127.0.0.1:{free_port()}"
+    port = free_port()
     command = [
         installed("prometheus", "prometheus"),
         f"--config.file={folder / 'prometheus.yml'}",
         f"--storage.tsdb.path={folder / 'data'}",
-        f"--web.listen-address={address}",
+        f"--web.listen-address=127.0.0.1:{port}",
         "--log.level=warn",
     ]
 
     def ready() -> bool:
         try:
             return prometheus.query("vector(1)") != []
-        except OSError:
+        except (OSError, EOFError):
             return False
 
     started = host.command(*command) if host else command
     program = Program("prometheus", started, folder / "prometheus.log", ready=ready)
-    prometheus = Prometheus(program, address, targets, host)
+    prometheus = Prometheus(program, port, targets, host)
     try:
         program.wait_until_ready()
         yield prometheus

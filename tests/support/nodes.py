@@ -10,6 +10,7 @@ from typing import Any
 
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
+from prometheus_client.samples import Sample
 
 from tests.support.forked import forked_peerd
 from tests.support.needs import installed
@@ -72,13 +73,13 @@ class Node:
         A client can have its last byte before the node has counted it. So after a transfer, use `wait_for_metric` or
         `counting`, or `settled_metric` if the test expects no particular value.
         """
+        return sum(sample.value for sample in self.samples(name) if labels.items() <= sample.labels.items())
+
+    def samples(self, name: str) -> list[Sample]:
+        """All samples of a metric, at this moment."""
         lines = self.ask("/metrics/prometheus").body.decode().splitlines()
-        return sum(
-            sample.value
-            for family in text_string_to_metric_families("\n".join(line for line in lines if line.startswith(name)))
-            for sample in family.samples
-            if sample.name == name and labels.items() <= sample.labels.items()
-        )
+        families = text_string_to_metric_families("\n".join(line for line in lines if line.startswith(name)))
+        return [sample for family in families for sample in family.samples if sample.name == name]
 
     def wait_for_metric(self, name: str, expected: float | AtLeast, **labels: str) -> None:
         """Wait until a metric has this value."""

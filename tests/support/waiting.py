@@ -30,7 +30,7 @@ def wait_until(
     """Call `look` until `holds` accepts its value, and return that value.
 
     After `seconds`, the test fails with `what` (by default the source text of `look`), the last value, and the text of
-    `explain`. The pauses grow from 10 to 100 ms, unless `pause` sets them.
+    `explain`. The pauses grow from 20 to 250 ms, unless `pause` sets them.
     """
     __tracebackhide__ = True
     began = time.monotonic()
@@ -38,7 +38,7 @@ def wait_until(
         waited = time.monotonic() - began
         if waited > seconds:
             _fail(what or _source_of(look), seconds, value, explain())
-        time.sleep(pause or _pause_after(waited, shortest=0.01))
+        time.sleep(pause or min(max(waited / 8, 0.02), 0.25))  # Most looks cost some milliseconds of CPU time.
     return value
 
 
@@ -49,7 +49,10 @@ async def until(
     holds: Callable[[T], object] = bool,
     seconds: float = WITHIN_SECONDS,
 ) -> T:
-    """Like `wait_until`, by the clock of the event loop, which may be virtual. `look` may return an awaitable."""
+    """Like `wait_until`, by the clock of the event loop, which may be virtual, and with shorter pauses.
+
+    `look` may return an awaitable.
+    """
     __tracebackhide__ = True
     loop = asyncio.get_running_loop()
     began = loop.time()
@@ -62,7 +65,7 @@ async def until(
         waited = loop.time() - began
         if waited > seconds:
             _fail(what or _source_of(look), seconds, value)
-        await asyncio.sleep(_pause_after(waited, shortest=0.001))
+        await asyncio.sleep(min(max(waited / 20, 0.001), 0.1))
 
 
 def hold_until(event: threading.Event, *, seconds: float = WITHIN_SECONDS) -> None:
@@ -74,11 +77,6 @@ def hold_until(event: threading.Event, *, seconds: float = WITHIN_SECONDS) -> No
         error = TimeoutError(f"the test did not release a thread within {seconds:g} s")
         # pytest reports what this hook receives as a warning, and warnings are errors.
         threading.excepthook(threading.ExceptHookArgs((TimeoutError, error, None, threading.current_thread())))
-
-
-def _pause_after(waited: float, *, shortest: float) -> float:
-    """Short waits end promptly, and long ones take little CPU time."""
-    return min(max(waited / 20, shortest), 0.1)
 
 
 def _source_of(look: Callable[[], object]) -> str:

@@ -169,7 +169,9 @@ def test_sigterm_under_load_aborts_no_response(nodes: list[Node], blob_store: Bl
     interrupted_count = completed_count = retried = refused = 0
     for turn in range(ROUNDS):
         with load(nodes, blob_store, files, f"{SEED} {turn}") as (observed, ready):
-            second.program.wait_until(lambda observed=observed: observed.responses_in_progress[first.name] > 0, "busy")
+            second.program.wait_until(
+                lambda observed=observed: observed.responses_in_progress[first.name] > 0, "busy", pause=0.01
+            )
             time.sleep(rng.uniform(0.0, SIGTERM_SECONDS_MAX))
             responses_in_progress, complete = observed.responses_in_progress[first.name], observed.complete[first.name]
             code = first.program.end()
