@@ -3,6 +3,7 @@
 import importlib.metadata
 import io
 import json
+import os
 import subprocess
 import tarfile
 import tempfile
@@ -64,6 +65,7 @@ def helm(*arguments: str | Path, values: Values | None = None) -> subprocess.Com
         [helm_program(), *arguments, *value_arguments],
         input=yaml.safe_dump(dict(values)) if values is not None else None,
         timeout=_SECONDS,
+        env=os.environ | {"GOGC": "off"},  # Helm ends before it has much garbage.
     )
 
 

@@ -1,15 +1,18 @@
-"""The script of the chart's Jobs, with time-outs, errors and large clusters."""
+"""The script of the chart's Jobs, with time-outs, errors and large clusters.
 
-import os
-import sys
+It runs in the tests' process, because its imports take longer than its work. test_release.py runs it as a Job does.
+"""
+
+import io
+import runpy
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import redirect_stderr
 from pathlib import Path
 
 import pytest
 
 from tests.helm.api_server import ADMINISTRATOR, DAEMON_SET_STATUS, ApiServer
 from tests.helm.chart import CHART, Document
-from tests.support.commands import completed
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.system
@@ -56,13 +59,18 @@ def run(api: ApiServer, folder: Path, step: str, daemon_set: str, *, seconds: fl
         f"--app={daemon_set}",
         f"--seconds={seconds}",
     )
-    result = completed(
-        [sys.executable, SCRIPT, *arguments],
-        timeout=60,
-        env={"PATH": os.defpath, "HOME": str(kubeconfig.parent), "KUBECONFIG": str(kubeconfig)},
-    )
-    assert result.returncode == code, result.stderr
-    return result.stderr
+    with pytest.MonkeyPatch.context() as patch, redirect_stderr(io.StringIO()) as log:
+        patch.setattr("sys.argv", [SCRIPT.name, *arguments])
+        patch.setenv("no_proxy", "*")
+        patch.setenv("KUBECONFIG", str(kubeconfig))
+        # The client reads that variable at its import, and keeps its configuration in these classes.
+        patch.setattr("kubernetes.config.kube_config.KUBE_CONFIG_DEFAULT_LOCATION", str(kubeconfig))
+        patch.setattr("kubernetes.client.Configuration._default", None)
+        patch.setattr("kubernetes.client.ApiClient._default", None)
+        with pytest.raises(SystemExit) as ending:
+            runpy.run_path(str(SCRIPT), run_name="__main__")
+    assert ending.value.code == code, log.getvalue()
+    return log.getvalue()
 
 
 def test_unfinished_nodes_are_named(api: ApiServer, tmp_path: Path) -> None:
