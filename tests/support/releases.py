@@ -1,16 +1,18 @@
 """The list of releases, and their code from this clone's history."""
 
 import atexit
+import hashlib
 import shlex
 import shutil
 import tempfile
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import cached_property
 from pathlib import Path
 
 from tests.support.commands import output_of
 from tests.support.forked import EXECUTABLE
-from tests.support.needs import installed, unavailable
+from tests.support.needs import CACHE, installed, unavailable
 
 ROOT = Path(__file__).parents[2]
 
@@ -27,25 +29,35 @@ class Release:
 
     @cached_property
     def tree(self) -> Path:
-        """Its files, without tests and benchmarks. With this folder as PYTHONPATH, `peerd` runs the release."""
+        """Its files, without tests and benchmarks. With this folder as PYTHONPATH, `peerd` runs the release.
+
+        Tests must not change them. They stay in the cache, so that Python compiles them only once.
+        """
         git = (installed("git", "git"), "-C", ROOT)
         if not (ROOT / ".git").exists():
             unavailable("Earlier releases come from git's history, and this folder has none: use `git clone`")
         if output_of([*git, "rev-parse", "--is-shallow-repository"]).strip() == "true":
             unavailable("Earlier releases come from git's history, and this clone is shallow: git fetch --unshallow")
-        folder = Path(tempfile.mkdtemp(prefix=f"peerd-{self.version}-"))
-        atexit.register(shutil.rmtree, folder)
-        archive = folder / "release.tar"
-        output_of([*git, "archive", "--output", archive, self.commit, ":!tests", ":!bench"])
-        output_of(["tar", "--extract", "--file", archive, "--directory", folder])
-        archive.unlink()
-        shutil.copy(ROOT / "peerd.py", folder)  # The installed command starts there, and 0.1 has no such module.
+        entry = ROOT / "peerd.py"  # The installed command starts there, and 0.1 has no such module.
+        folder = CACHE / "releases" / f"{self.commit}-{hashlib.sha256(entry.read_bytes()).hexdigest()[:12]}"
+        if not folder.exists():
+            folder.parent.mkdir(parents=True, exist_ok=True)
+            with tempfile.TemporaryDirectory(dir=folder.parent) as name:
+                archive, files = Path(name, "release.tar"), Path(name, "files")
+                files.mkdir()
+                output_of([*git, "archive", "--output", archive, self.commit, ":!tests", ":!bench"])
+                output_of(["tar", "--extract", "--file", archive, "--directory", files])
+                shutil.copy(entry, files)
+                with suppress(OSError):  # Another process was faster.
+                    files.rename(folder)
         return folder
 
     @cached_property
     def program(self) -> Path:
         """Its `peerd` command."""
-        return write_command(self.tree / "run-peerd", "env", f"PYTHONPATH={self.tree}", EXECUTABLE)
+        folder = Path(tempfile.mkdtemp(prefix=f"peerd-{self.version}-"))
+        atexit.register(shutil.rmtree, folder)
+        return write_command(folder / "run-peerd", "env", f"PYTHONPATH={self.tree}", EXECUTABLE)
 
 
 RELEASES = {
