@@ -10,6 +10,7 @@ from typing import Any
 from tests.compose.daemon import Daemon
 from tests.support.commands import completed, skopeo_command
 from tests.support.needs import installed
+from tests.support.seeds import sized
 from tests.support.waiting import wait_until
 
 ROOT = Path(__file__).parents[2]
@@ -17,6 +18,8 @@ REGISTRY_PUBLISHED = "127.0.0.1:5500"
 PROMETHEUS_PUBLISHED = "http://127.0.0.1:9090"
 NODES = {f"node{number}": f"http://127.0.0.1:3000{number}" for number in (1, 2, 3)}
 """The nodes with a published port."""
+
+FILES = (ROOT / "docker-compose.yml", *sized([ROOT / "tests/compose/rare_checks.yml"], soak=[]))
 
 HOLDS_WITHIN_SECONDS = 240.0
 
@@ -33,7 +36,7 @@ class Project:
 
     def compose(self, *arguments: str, seconds_max: float = 120) -> str:
         """Run docker-compose."""
-        files = ["--file", str(ROOT / "docker-compose.yml"), "--project-directory", str(ROOT)]
+        files = [*(f"--file={file}" for file in FILES), "--project-directory", str(ROOT)]
         return self.daemon.call(
             "docker-compose", "--project-name", self.name, *files, *arguments, seconds_max=seconds_max
         )
@@ -48,7 +51,10 @@ class Project:
             line = line.replace(text, replacement)
         terminal = ["script", "--quiet", "--return", "--command", f"bash -euc {shlex.quote(line)}", "/dev/null"]
         printed = self.daemon.call(
-            *self.daemon.in_network("env", "--chdir", ROOT, *terminal), COMPOSE_PROJECT_NAME=self.name, seconds_max=240
+            *self.daemon.in_network("env", "--chdir", ROOT, *terminal),
+            COMPOSE_PROJECT_NAME=self.name,
+            COMPOSE_FILE=":".join(map(str, FILES)),
+            seconds_max=240,
         )
         self.wait_until(lambda: not self._unhealthy(), self._health)
         return printed
@@ -120,7 +126,7 @@ class Project:
         def explain() -> str:
             return f"{reason_of_failure()}\n{self.compose('logs', '--no-color', '--tail=15')[-8000:]}"
 
-        wait_until(holds, seconds=HOLDS_WITHIN_SECONDS, pause=0.5, explain=explain)
+        wait_until(holds, seconds=HOLDS_WITHIN_SECONDS, pause=1.0, explain=explain)
 
     def _health(self) -> str:
         """What the latest health checks of these containers have printed."""
