@@ -7,8 +7,9 @@ Commands that run tests only collect them, because the current test run already 
 import json
 import os
 import re
+import shlex
+import sys
 from collections.abc import Callable, Sequence
-from functools import cache
 from pathlib import Path
 
 import pytest
@@ -60,21 +61,30 @@ def only(pattern: str) -> Line:
     return found
 
 
-@cache
-def collected_by(command: str) -> str:
-    return run(command, ROOT, PYTEST_ADDOPTS="--collect-only --quiet")
-
-
-@pytest.mark.system
-@pytest.mark.parametrize("line", RUNS_TESTS, ids=named)
-def test_commands_that_run_tests(line: Line) -> None:
-    command = line.text
+def arguments_of_pytest(command: str) -> list[str]:
     if "make " in command:
         would_run = run(command.replace("make ", "make --dry-run "), ROOT)
         *_, command = (one for one in would_run.splitlines() if " -m pytest " in one)
     # One folder replaces the whole suite, whose collection takes many seconds.
-    output = collected_by(re.sub(r" tests( bench/tests)?(?= |$)", " tests/http_range", command))
-    assert re.search(r"\b[1-9]\d*(/\d+)? tests? collected", output), output[-2000:]
+    command = re.sub(r" tests( bench/tests)?(?= |$)", " tests/http_range", command)
+    found = re.fullmatch(r"(?:\w+=\S* )*\.venv/bin/(?:python -m )?pytest (.*)", command)
+    assert found, command
+    return shlex.split(found[1])
+
+
+@pytest.mark.system
+def test_commands_that_run_tests() -> None:
+    """One process collects for all of them, because pytest's start takes longer than that."""
+    program = (
+        "import json, sys, pytest\n"
+        "for arguments in json.load(sys.stdin):\n"
+        "    assert pytest.main([*arguments, '--collect-only', '-qq']) == pytest.ExitCode.OK, arguments\n"
+    )
+    runs = [arguments_of_pytest(command) for command in dict.fromkeys(line.text for line in RUNS_TESTS)]
+    assert runs
+    command = [sys.executable, "-c", program]
+    result = completed(command, cwd=ROOT, env=reader_environ(), input=json.dumps(runs), timeout=SECONDS_MAX)
+    assert result.returncode == 0, result.stdout[-2000:] + result.stderr
 
 
 @pytest.mark.parametrize("target", ["venv", "lint"])
@@ -84,10 +94,10 @@ def test_make_targets(target: str) -> None:
 
 @pytest.mark.system
 def test_demo() -> None:
-    """`.venv` exists already, so this needs no network."""
-    options = sized("--nodes 2 --image-size 2MiB", soak="")
+    """`.venv` exists already, so this needs no network. tests/cli/test_demo.py runs a small demo."""
+    options, expected = sized(("--help", "Usage: peerd demo"), soak=("", "All digests are correct"))
     output = run(f"ip link set lo up; {only('^make demo$').text}", ROOT, around=own_namespaces(), DEMO=options)
-    assert "All digests are correct" in output
+    assert expected in output
 
 
 @pytest.mark.system

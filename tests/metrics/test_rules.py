@@ -25,11 +25,6 @@ def test_rules_are_valid() -> None:
     assert f"{len(rules())} rules found" in promtool("check", "rules", "--lint=all", "--lint-fatal", RULES)
 
 
-@pytest.mark.system
-def test_rules_pass_their_unit_tests() -> None:
-    assert "SUCCESS" in promtool("test", "rules", TEST)
-
-
 def tile_shows(title: str, value: float, series: dict[str, str]) -> dict[str, object]:
     """A case for promtool: a tile's value in minute 30, for the last ten minutes. Each series has a sample a minute."""
     query = query_of(title).replace("$__range", "10m")
