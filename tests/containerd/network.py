@@ -100,18 +100,14 @@ class Network:
         self._stack = stack
         self._name = f"{_PREFIX}-{os.getpid()}-{next(_serial)}"
         self._bridge = self._namespace("bridge")
-        _ip("-n", self._bridge, "link", "add", "br0", "type", "bridge")
-        _ip("-n", self._bridge, "link", "set", "br0", "up")
+        _ip("-n", self._bridge, "link", "add", "br0", "up", "type", "bridge")
         _inside(self._bridge, _disable_bridge_netfilter)
 
     def host(self, number: int) -> Host:
         """Add a host with the address 198.18.0.`number`."""
         name, port, address = self._namespace(str(number)), f"port{number}", f"198.18.0.{number}"
-        _ip("link", "add", "eth0", "netns", name, "type", "veth", "peer", "name", port, "netns", self._bridge)
-        _ip("-n", self._bridge, "link", "set", port, "master", "br0", "up")
-        _ip("-n", name, "address", "add", f"{address}/24", "dev", "eth0")
-        for device in ("lo", "eth0"):
-            _ip("-n", name, "link", "set", device, "up")
+        _ip_in(self._bridge, f"link add {port} type veth peer name eth0 netns {name}", f"link set {port} master br0 up")
+        _ip_in(name, f"address add {address}/24 dev eth0", "link set lo up", "link set eth0 up")
         return Host(name, address, self._bridge, port)
 
     def _namespace(self, what: str) -> str:
@@ -152,6 +148,10 @@ def _disable_bridge_netfilter() -> None:
     """
     for setting in Path("/proc/sys/net/bridge").glob("bridge-nf-call-*"):
         setting.write_text("0")
+
+
+def _ip_in(namespace: str, *commands: str) -> None:
+    output_of(["ip", "-n", namespace, "-batch", "-"], input="\n".join(commands), timeout=10)
 
 
 def _ip(*arguments: str) -> None:

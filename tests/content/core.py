@@ -3,7 +3,6 @@
 import asyncio
 import gc
 import os
-import random
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import aclosing, asynccontextmanager, contextmanager
@@ -36,6 +35,7 @@ from app.fetching.scattered import Scattered
 from app.reading.reader import Reader, Reading
 from app.reading.replaced import Replaced
 from app.settings.values import Reserve
+from tests.support import made
 from tests.support.clock import Clock
 from tests.support.waiting import until, wait_until
 
@@ -45,7 +45,7 @@ SIGNED = FileAtUrl("http://upstream.test/x?sv=2024-11-04&se=2030-01-01&sp=r&sr=b
 
 
 def pattern(size: int, seed: int = 0) -> bytes:
-    return random.Random(seed).randbytes(size)
+    return made.content(f"pattern {seed}", size)
 
 
 @dataclass

@@ -12,14 +12,16 @@ import pytest
 from tests.support import made
 from tests.support.nodes import Node, running_alone
 from tests.support.origin import Origin, always, file
+from tests.support.seeds import sized
 from tests.upstream.conversation import response
 
 pytestmark = pytest.mark.system
 
 MIB, CLIENTS = 1 << 20, 24
+SIZE_MIB = sized(10, soak=20)
 COMMIT = "c" * 40
-LARGE = made.content("large", 20 * MIB)
-PAGE = json.dumps({"sha": COMMIT, "text": "x" * 20 * MIB}).encode()
+LARGE = made.content("large", SIZE_MIB * MIB)
+PAGE = json.dumps({"sha": COMMIT, "text": "x" * SIZE_MIB * MIB}).encode()
 JSON = {"Content_Type": "application/json"}
 
 
@@ -55,7 +57,7 @@ def test_large_responses_are_not_held_for_each_client(node: Node, origin: Origin
         statuses = {client.recv(12, socket.MSG_WAITALL)[-3:] for client in clients}
         assert b"200" in statuses
         assert statuses <= {b"200", b"429"}
-        assert peak_mib(node) - before < CLIENTS * 20 / 2
+        assert peak_mib(node) - before < CLIENTS * SIZE_MIB / 2
 
 
 def test_response_that_is_passed_on_keeps_its_range_and_length(node: Node, origin: Origin) -> None:

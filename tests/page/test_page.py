@@ -389,19 +389,30 @@ def test_tiles_agree_and_count_containerd(busy: Browser) -> None:
     busy.wait_for("#stored-remark", f"{size}.0 MiB in containerd")
 
 
+def save_picture(page: Browser, folder: Path, screen: Screen) -> Path:
+    page.run("new Promise(requestAnimationFrame)")  # Until the chart is redrawn.
+    picture = folder / f"page-{screen.name}-{'dark' if screen.dark else 'light'}.png"
+    page.save_screenshot(picture, screen)
+    return picture
+
+
 @pytest.mark.parametrize("screen", SCREENS, ids=lambda one: f"{one.name}-{'dark' if one.dark else 'light'}")
-def test_page_fits_the_screen(busy: Browser, tmp_path: Path, screen: Screen) -> None:
+def test_page_fits_the_screen(busy: Browser, screen: Screen) -> None:
+    """`PEERD_PICTURES=docs/images` also saves screenshots there."""
     busy.use_screen(screen)
     assert busy.run("document.documentElement.scrollWidth") == screen.width
     chart = "document.querySelector('#chart canvas').clientWidth / document.getElementById('chart').clientWidth"
     busy.wait_until(lambda: 0.7 < busy.run(chart) <= 1, "resizing the chart")
     background = busy.run("getComputedStyle(document.documentElement).backgroundColor")
     assert (max(map(int, background[4:-1].split(","))) < 64) == screen.dark
-    busy.run("new Promise(requestAnimationFrame)")  # Until the chart is redrawn.
-    # `PEERD_PICTURES=docs/images` saves the screenshots there.
-    name = f"page-{screen.name}-{'dark' if screen.dark else 'light'}.png"
-    screenshot = Path(os.environ.get("PEERD_PICTURES", tmp_path)) / name
-    busy.save_screenshot(screenshot, screen)
+    if folder := os.environ.get("PEERD_PICTURES"):
+        save_picture(busy, Path(folder), screen)
+
+
+def test_pictures_of_the_manual_can_be_made(busy: Browser, tmp_path: Path) -> None:
+    screen = SCREENS[-1]
+    busy.use_screen(screen)
+    screenshot = save_picture(busy, tmp_path, screen)
     header = screenshot.read_bytes()[:24]
     assert header[:8] == b"\x89PNG\r\n\x1a\n"
     assert struct.unpack(">II", header[16:]) == (screen.width, screen.height)
