@@ -1,4 +1,4 @@
-"""Random sequences of pods, local clients, outages and restarts on two real nodes that may read more than pods."""
+"""Random sequences of pods, local clients, outages and restarts on real nodes that may read more than pods."""
 
 import random
 from collections import Counter
@@ -21,17 +21,18 @@ pytestmark = pytest.mark.search
 
 SEEDS = range(SEED, SEED + sized(1, soak=8))
 ROUNDS = sized(1, soak=6)
+HOSTS = sized(["127.0.0.1"], soak=["127.0.0.1", "127.0.0.2"])
 
 
 @pytest.mark.parametrize("seed", SEEDS)
 def test_pods_get_what_upstream_gives_to_their_own_request(seed: int, tmp_path: Path) -> None:
     rng = random.Random(str(seed))
     auth = write_auths(tmp_path, {"reg.test": {"auth": ALICE.removeprefix("Basic ")}})
-    pods = [Pod(host, free_port(host)) for host in ("127.0.0.1", "127.0.0.2")]
+    pods = [Pod(host, free_port(host)) for host in HOSTS]
     counts: Counter[tuple[bool, bool]] = Counter()
     with running_world(str(seed)) as world:
         options = [*world.options, "--registry-auth", str(auth), *(NOW if seed % 2 else ())]
-        with running_nodes(tmp_path, 2, *options, each=[pod_options(world, pod) for pod in pods]) as nodes:
+        with running_nodes(tmp_path, len(pods), *options, each=[pod_options(world, pod) for pod in pods]) as nodes:
             of_nodes = _only_for_nodes(world)
             requests = [one for one in world.requests() if not one.target.startswith("/hf/")]
             requests += world.requests_with_headers()
