@@ -6,7 +6,7 @@ from contextlib import suppress
 
 from app.consent.copies import Audience, Closed, Open
 from app.content.reference import ModelReference
-from app.errors import ContentUnknown, PeerdError
+from app.errors import ContentUnknown, PeerdError, UpstreamRefused
 from app.hub.formats import repository_scope
 from app.hub.hub import Hub
 from app.hub.source import Unlisted
@@ -31,13 +31,24 @@ class KeptModel(KeptContent):
             return Named()
         asked_at = time.time()
         try:
-            hub, tree = self._place()
-            commit = await hub.commit(tree, await self._token() if held.is_private else None)
+            commit = await self._commit(held)
         except OUTAGES:
             return Unreachable()
         except PeerdError as error:
             return Refused(error)
         return Named(SeenVersion(commit, asked_at))
+
+    async def _commit(self, held: Holding) -> str:
+        """A public copy is checked without the token first, so that this node notices when it is public no more."""
+        hub, tree = self._place()
+        if held.is_private:
+            return await hub.commit(tree, await self._token())
+        try:
+            return await hub.commit(tree, None)
+        except UpstreamRefused:
+            if (token := await self._token()) is None:
+                raise
+        return await hub.commit(tree, token)
 
     async def probe(self) -> str:
         """See `KeptContent`."""

@@ -263,6 +263,7 @@ EXAMPLES = {
         with_credential="a",
         has_small_tables=True,
     ),
+    "kept-model-becomes-private": _history(_listed(MODEL), GATE),
     "model-is-closed-before-an-outage": _history(
         _listed(MODEL, None, None),
         _step("make_private", repository_of(MODEL), then=2),
