@@ -280,8 +280,9 @@ class Holders:
 
     async def all_get_page(self, scope: Name) -> bool | None:
         """Whether upstream now sends the holders' own credential a page in place of content; None if none can tell."""
-        holders = self.names(scope)[:HOLDERS_ASKED_MAX]
-        checks = (self.gets_page(scope) if name == self._me else self._calls.gets_page(name, scope) for name in holders)
+        checks = [self._calls.gets_page(name, scope) for name in self._first_others(self.names(scope))]
+        if self.is_holder(scope):
+            checks.append(self.gets_page(scope))
         found = [one for one in await asyncio.gather(*checks) if one is not None]
         return all(found) if found else None
 

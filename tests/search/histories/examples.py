@@ -264,6 +264,14 @@ EXAMPLES = {
         has_small_tables=True,
     ),
     "kept-model-becomes-private": _history(_listed(MODEL), GATE),
+    "page-while-the-first-holder-is-dead": _history(
+        GATE,
+        _listed(MODEL, "x", None),
+        _step("pull", "c", "alice", MODEL, then=6),
+        _step("kill", "b", then=2),
+        asks_few=True,
+        has_pages=True,
+    ),
     "model-is-closed-before-an-outage": _history(
         _listed(MODEL, None, None),
         _step("make_private", repository_of(MODEL), then=2),
