@@ -178,6 +178,13 @@ class Copies:
         key = ContentKey(str(image.reference))
         return self._policy.guards_digests and self._ledger.is_node_refused(key, scope_of(image))
 
+    def may_be_public(self, image: ManifestInRegistry, parts: Iterable[Digest]) -> bool:
+        """Whether an image is public, but a part is not known to be. The anonymous request for it may have failed."""
+        scope = scope_of(image)
+        if self._ledger.record(scope).is_refused or not self._ledger.record(ContentKey(str(image.reference))).is_public:
+            return False
+        return self._policy.asks_anonymously_first and bool(self._private(scope, map(ContentKey.of_digest, parts)))
+
     async def is_token_refused(self, scope: Name, hub_url: str, token: str) -> bool:
         """Whether upstream's last answer to this node's token for a model, on any node, was a refusal."""
         holder = Identity(token)

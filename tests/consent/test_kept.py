@@ -1,18 +1,20 @@
 """A holder that runs alone, in a maintenance of its upstreams. `test_holders.py` has the cluster's part."""
 
+import asyncio
 import json
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
+from app.consent.gate import ANONYMOUS_SECONDS
 from app.routes.responses import shortcut
 from tests.consent.in_process import LocalNode, local_node
 from tests.consent.world import ALICE, TOKEN, WRONG_TOKEN, World
 from tests.support import made
-from tests.support.origin import always
+from tests.support.origin import always, file
 from tests.support.waiting import wait_until
-from tests.upstream.conversation import response
+from tests.upstream.conversation import Asked, Wire, response
 
 pytestmark = pytest.mark.system
 
@@ -49,6 +51,28 @@ def test_maintenance_page_is_an_outage_for_a_kept_image(holder: LocalNode, world
         world.origin.at(f"/v2/alice/app/{path}", always(PAGE))
     first_entry = {"Cache-Control": "max-stale=0"}  # containerd would take the registry's page for the manifest.
     assert {path: holder.ask(f"/v2/alice/app/{path}?ns=reg.test", headers=first_entry).body for path in parts} == parts
+
+
+def test_public_image_is_for_everybody_although_an_anonymous_request_got_no_answer(
+    tmp_path: Path, world: World
+) -> None:
+    layer = world.images["open/app"].layer
+    path = f"/v2/open/app/blobs/{made.digest_of(layer)}"
+
+    async def is_silent_once(asked: Asked, wire: Wire) -> None:
+        if len(world.origin.asked_for(path)) == 1:
+            await asyncio.sleep(ANONYMOUS_SECONDS + 0.2)
+        await file(layer)(asked, wire)
+
+    def audiences(node: LocalNode) -> list[str]:
+        return [one["ready_for"] for one in json.loads(node.ask("/api/v1/goals").body)["goals"]]
+
+    world.origin.at(path, is_silent_once)
+    (auth := tmp_path / "auth.json").write_text(json.dumps({"auths": {"reg.test": {"auth": ALICE.split()[1]}}}))
+    (keep := tmp_path / "keep.json").write_text(json.dumps({"keep": ["reg.test/open/app:v1"]}))
+    options = ("--registry-auth", str(auth), "--keep-file", str(keep), "--keep-interval", "1s", "--consent-ttl", "0")
+    with local_node(tmp_path, *world.options, *options) as node:
+        wait_until(lambda: audiences(node), "ready for everybody", holds=["everybody"].__eq__, seconds=12)
 
 
 def test_token_loads_a_later_commit_during_a_maintenance(holder: LocalNode, world: World) -> None:

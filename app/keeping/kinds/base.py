@@ -131,7 +131,7 @@ class KeptContent(ABC):
         return False
 
     async def needs_consent(self, held: Holding) -> bool:
-        """Whether a copy is closed until upstream consents again."""
+        """Whether a copy is closed, to some clients or to all, until upstream consents again."""
         return self.is_refused()
 
     async def verify(self, held: Holding, via: Via) -> bool:

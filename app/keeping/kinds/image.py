@@ -143,6 +143,11 @@ class KeptImage(KeptContent):
         """See `KeptContent`."""
         return (held := self.held) is not None and self._copies.is_refused(self._at(held.version).location)
 
+    async def needs_consent(self, held: Holding) -> bool:
+        """See `KeptContent`."""
+        location = self._at(held.version).location
+        return self.is_refused() or self._copies.may_be_public(location, map(Digest.parse, held.parts))
+
     async def verify(self, held: Holding, via: Via) -> bool:
         """The records of its parts may have been lost, and earlier releases kept less."""
         plan = self._job(self._at(held.version), via)

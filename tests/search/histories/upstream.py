@@ -117,6 +117,7 @@ class Upstream:
         self.password = 0
         self.outage: str | None = None
         self.outage_at = -math.inf
+        self.outage_ends: list[float] = []
         self.fails_in_download = False
         self.answers: list[Answered] = []
         self._answers_to: dict[tuple[str | None, str], list[Answered]] = {}

@@ -322,6 +322,8 @@ class World:
     async def outage(self, kind: str | None) -> None:
         if kind is not None or self.upstream.outage is not None:
             self.upstream.outage_at = time.monotonic()
+        if kind is None and self.upstream.outage is not None:
+            self.upstream.outage_ends.append(time.monotonic())
         self.upstream.outage = kind
         self.upstream.fails_in_download = False
 

@@ -15,6 +15,9 @@ from tests.search.histories.versions import Version, is_image, repository_of
 REPEAT_SECONDS = 2.0
 """How long a node repeats a registry's 401 for an anonymous request, instead of asking again."""
 
+ANONYMOUS_SECONDS = 2.0
+"""How long a node with a credential waits for the answer to an anonymous request."""
+
 
 @dataclass(frozen=True)
 class Promise:
@@ -60,7 +63,17 @@ class Ready:
         is_public = version.repository not in self._upstream.once_private
         if audience is None or (is_public and audience != "everybody"):
             violation = Violation(4, f"{machine.name} calls {version} ready for {audience}")
-            self._world.excuse(violation, first_of({Limit.LOST_RECORD: audience and machine.has_lost_records}))
+            limit = first_of({Limit.LOST_RECORD: machine.has_lost_records}) or self._limit_of_knowledge(version)
+            self._world.excuse(violation, limit if audience else None)
+
+    def _limit_of_knowledge(self, version: Version) -> Limit | None:
+        """An outage can end between the anonymous request for a part and the next one, which may use a credential."""
+        upstream = self._upstream
+        given = [one.at for one in upstream.answers_to(None, version.repository) if one.reference in version.parts]
+        if not any(0 <= at - end < ANONYMOUS_SECONDS for at in given for end in upstream.outage_ends):
+            return None
+        is_unchecked = upstream.outage or time.monotonic() < upstream.outage_at + 2 * INTERVAL_SECONDS
+        return first_of({Limit.NOT_KNOWN_AS_PUBLIC: not upstream.has(version), Limit.NEXT_CHECK: is_unchecked})
 
     def _was_given_to_node(self, version: Version, machine: Machine) -> bool:
         answers = self._upstream.answers_to(ROBOT, version.repository, since=machine.answers_before)
@@ -104,7 +117,10 @@ class Ready:
     def promises(self, machine: Machine, version: Version) -> list[Promise]:
         tag, limit = version.tag, self._limit_of_place(machine, version)
         if version.repository not in self._upstream.once_private:
-            return [Promise(4, machine, (None,), tag, limit)]
+            is_narrow = any(one.ready().get(version) == "nodes" for one in self._machines)
+            return [
+                Promise(4, machine, (None,), tag, limit or (self._limit_of_knowledge(version) if is_narrow else None))
+            ]
         if self._is_said_to_be_for_all(machine, version) or self._must_be_for_all(machine, version):
             return [Promise(4, machine, (None,), tag, limit or self._limit_of_node(machine, version))]
         promises = [
