@@ -136,12 +136,15 @@ class Record(BaseModel):
     def granted(self, grantee: str, size: int | None, *, keep: Collection[str] = ()) -> "Record":
         """This record with a new or renewed grant. The oldest are dropped, but never PUBLIC, the node's, or `keep`.
 
-        A grant among the newer half keeps its place, so that its use costs no write.
+        A grant among the newer half keeps its place, so that its use costs no write. The marks of pods are counted
+        separately from all other grants.
         """
-        if (grantee, size) in list(self.grants.items())[-GRANTS_MAX // 2 :]:
+        rivals = [one for one in self.grants if one.startswith(_POD) == grantee.startswith(_POD)]
+        if grantee in rivals[-GRANTS_MAX // 2 :] and self.grants[grantee] == size:
             return self
         grants = {**self.without({grantee}).grants, grantee: size}
-        surplus = [one for one in grants if one not in (PUBLIC, *keep) and not one.startswith(_NODE)][:-GRANTS_MAX]
+        rivals = [*(one for one in rivals if one != grantee), grantee]
+        surplus = [one for one in rivals if one not in (PUBLIC, *keep) and not one.startswith(_NODE)][:-GRANTS_MAX]
         return self.model_copy(update={"grants": {one: grants[one] for one in grants if one not in surplus}})
 
     def without(self, grantees: Container[str]) -> "Record":

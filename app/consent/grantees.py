@@ -1,6 +1,7 @@
 """The names under which records know an identity. They are hashes, so that no credential is stored or sent."""
 
 from dataclasses import dataclass
+from functools import partial
 from typing import Any
 
 from cachetools import LRUCache
@@ -64,16 +65,17 @@ class GranteeNames:
         if (credential := identity.credential) is None:
             return Grantees(grantee_in(scope, None, identity.signature))
         is_accepted = is_accepted or identity.is_node
-        fingerprint = await self._fingerprints.of(credential, subject.location.host, is_accepted=is_accepted)
-        presented = grantee_in(scope, fingerprint, identity.signature)
+        fingerprint_at = partial(
+            self._fingerprints.of, credential, is_accepted=is_accepted, for_pod=subject.location.for_pod
+        )
+        presented = grantee_in(scope, await fingerprint_at(subject.location.host), identity.signature)
         if identity.is_lasting:
             former = tuple(one for one in self.passwords(scope) if one != presented)[:1]
             self._passwords[scope] = (presented, *former)
             return Grantees(presented, node=(node_in(scope),), former=former)
         if (within := subject.within) is None:
             return Grantees(presented)
-        fingerprint = await self._fingerprints.of(credential, within.host, is_accepted=is_accepted)
-        return Grantees(presented, within=(grantee_in(within.scope, fingerprint),))
+        return Grantees(presented, within=(grantee_in(within.scope, await fingerprint_at(within.host)),))
 
     def passwords(self, scope: Name) -> tuple[str, ...]:
         """The grantees of this node's last passwords, the current one first."""

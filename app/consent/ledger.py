@@ -211,11 +211,15 @@ class Ledger:
         size: int | None,
         facts: Record | None = None,
     ) -> None:
-        """Add grants and further `facts`. Those of this node's passwords stay, because other nodes pull with them."""
+        """Add grants and further `facts`."""
         record = self.record(subject) | (facts or Record())
         for grantee in grantees:
-            record = record.granted(grantee, size, keep=self._names.passwords(scope))
+            record = record.granted(grantee, size, keep=self._lasting(scope))
         self._records.put(subject, record)
+
+    def _lasting(self, scope: Name) -> tuple[str, ...]:
+        """The grants that no token pushes out, because many clients share them: other nodes, or anonymous pods."""
+        return *self._names.passwords(scope), pod_with(grantee_in(scope))
 
     async def record_use(self, subject: Subject[Any], identity: Identity, key: ContentKey) -> None:
         """Renew this node's record of a credential's grant, if it has one, so that others do not push it out.
@@ -316,7 +320,7 @@ class Ledger:
         record = self.record(key) | Record(is_private=PUBLIC not in grants)
         for grantee, size in grants.items():
             if not record.grants_to(grantee):
-                record = record.granted(grantee, size, keep=self._names.passwords(scope))
+                record = record.granted(grantee, size, keep=self._lasting(scope))
         self._records.put(key, record)
 
     def claim_own_download(self, keys: Collection[ContentKey], scope: Name) -> None:

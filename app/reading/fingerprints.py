@@ -8,6 +8,7 @@ Stored grants and refusals depend on them, so the salt and the function must not
 
 import asyncio
 import hashlib
+from collections import defaultdict
 
 from cachetools import LRUCache
 
@@ -25,17 +26,17 @@ class Fingerprints:
     def __init__(self) -> None:
         self._hash = KeyedHash()
         self._known: LRUCache[bytes, str] = LRUCache(REMEMBERED_MAX)
-        self._accepted = asyncio.Lock()
-        self._doubtful = asyncio.Lock()
+        self._queues: defaultdict[tuple[bool, bool], asyncio.Lock] = defaultdict(asyncio.Lock)
 
-    async def of(self, secret: str, host: str, *, is_accepted: bool = True) -> str:
+    async def of(self, secret: str, host: str, *, is_accepted: bool = True, for_pod: bool = False) -> str:
         """The fingerprint, in hexadecimal, of a secret that is presented to `host`.
 
         Clients can make up any number of secrets, so those that upstream has not accepted wait in a queue of their own.
+        A public file is given to any secret, so pods have separate queues, in which they cannot delay containerd.
         """
         key = self._hash.of(f"{host} {secret}")
         if key not in self._known:
-            async with self._accepted if is_accepted else self._doubtful:
+            async with self._queues[is_accepted, for_pod]:
                 if key not in self._known:
                     self._known[key] = await asyncio.to_thread(_stretched, secret, host)
         return self._known[key]

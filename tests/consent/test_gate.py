@@ -1,16 +1,20 @@
 """The gate's decisions about content with a digest."""
 
+import asyncio
+from dataclasses import replace
 from unittest.mock import patch
 
 import pytest
 
-from app.consent.evidence import PUBLIC_SECONDS
-from app.consent.formats import GRANTS_MAX, Record
+from app.consent.evidence import PUBLIC_SECONDS, GrantsToPods
+from app.consent.formats import GRANTS_MAX, Record, Report
+from app.consent.grantees import GranteeNames
 from app.consent.policy import POLICIES, Mode
 from app.consent.rule import ANONYMOUS, Identity
+from app.consent.subject import Version
 from app.content.key import ContentKey
 from app.errors import ContentUnknown, Unobtainable, UpstreamUnavailable
-from tests.consent.gates import ALICE, BOB, LAYER, MANIFEST, SIZE, TTL_SECONDS, Gates
+from tests.consent.gates import ALICE, BOB, LAYER, MANIFEST, SIZE, TTL_SECONDS, Gates, subject
 
 OWN_HOST = "own.test"
 
@@ -219,6 +223,35 @@ async def test_tokens_do_not_push_out_the_password_of_the_nodes(gates: Gates) ->
         await holder.copy_grants(LAYER)
         gates.begin_outage()
         assert await other.admits(LAYER)
+
+
+async def test_marks_of_pods_push_out_no_grant_and_not_the_anonymous_mark(gates: Gates) -> None:
+    ledger, asked, key = (await gates.node()).ledger, subject(LAYER), ContentKey.of_digest(LAYER)
+    version, pods = Version(key, None), GrantsToPods(ledger)
+    tokens = [Identity(f"Bearer {number}") for number in range(GRANTS_MAX + 1)]
+    with patch("app.reading.fingerprints.ITERATIONS", 1):
+        await ledger.record_grant(asked, ALICE, version)
+        for identity in (ANONYMOUS, *tokens[:-2]):
+            await pods.record_grant(asked, identity, version)
+        assert await ledger.verdict(asked, ALICE, version, Report(content=ledger.record(key)), is_deleted=False)
+        for identity in tokens[-2:]:
+            await pods.record_grant(asked, identity, version)
+        report = Report(content=ledger.record(key))
+        assert [await ledger.has_pod(asked, one, report) for one in (ANONYMOUS, *tokens[:2])] == [True, False, True]
+
+
+@pytest.mark.parametrize("is_accepted", [True, False])
+async def test_password_does_not_wait_for_the_fingerprints_of_pods(gates: Gates, *, is_accepted: bool) -> None:
+    names, local = GranteeNames(gates.fingerprints), subject(LAYER)
+    of_pod = replace(local, location=replace(local.location, for_pod=True))
+    with patch("app.reading.fingerprints.ITERATIONS", 1):
+        tokens = (Identity(f"Bearer {number}") for number in range(200))
+        pods = [asyncio.create_task(names.of(of_pod, token, is_accepted=is_accepted)) for token in tokens]
+        await asyncio.sleep(0)
+        await names.of(local, ALICE, is_accepted=is_accepted)
+        done = sum(one.done() for one in pods)
+        await asyncio.gather(*pods)
+    assert done < len(pods)
 
 
 def _of_node(password: str) -> Identity:
