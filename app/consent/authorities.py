@@ -11,7 +11,6 @@ from app.consent.rule import ANONYMOUS, Identity, Standing
 from app.consent.subject import Authority, Inconclusive, Subject, Version
 from app.consent.variants import Variants
 from app.content.digest import Digest
-from app.content.file_headers import is_selected_by
 from app.content.key import ContentKey
 from app.content.location import FileAtUrl, Location, ManifestInRegistry, Requested
 from app.content.manifest_document import plain_type
@@ -159,15 +158,13 @@ class FileAuthority(Authority[ResolvedFile]):
     async def ask(self, identity: Identity) -> Version[ResolvedFile]:
         """See `Authority`. Raises Inconclusive if the identity's headers do not matter."""
         asked = self._asked_by(identity)
-        if self._gate.policy.shares_answers:
-            resolution = await self._library.resolve(asked)
-        else:
-            seconds = min(self._library.resolver.ttl_seconds, self._gate.ttl_seconds)
-            resolution = await self._library.resolve(asked, NoDelegate(), ttl_seconds=seconds)
+        resolve = partial(self._resolve, asked)
         if asked.headers:
-            if not await self._variants.is_variant(asked, resolution):
-                raise Inconclusive(f"the plain request decides about {asked}")
-            await self._variants.note(asked, resolution)
+            resolution = await self._variants.version_of(asked, resolve, partial(self._readable, identity.plain))
+        else:
+            resolution = await resolve()
+        if resolution is None:
+            raise Inconclusive(f"the plain request decides about {asked}")
         return self._version(asked, resolution, await self._library.key_of(asked, resolution))
 
     async def last_known(self, identity: Identity) -> Version[ResolvedFile] | None:
@@ -177,9 +174,23 @@ class FileAuthority(Authority[ResolvedFile]):
         if (known := await resolver.last_known(name, is_here=partial(self._is_here, identity))) is None:
             return None
         known = await resolver.with_headers(name, known)
-        if not identity.headers and is_selected_by(known.headers, self._location.headers):
+        client = self._asked_by(self._subject.client)
+        if client.headers and not identity.headers and not await self._variants.may_get_plain(client, known):
             return None
         return await self._version_in_outage(identity, known)
+
+    async def _resolve(self, asked: FileAtUrl) -> Resolution:
+        if self._gate.policy.shares_answers:
+            return await self._library.resolve(asked)
+        seconds = min(self._library.resolver.ttl_seconds, self._gate.ttl_seconds)
+        return await self._library.resolve(asked, NoDelegate(), ttl_seconds=seconds)
+
+    async def _readable(self, identity: Identity) -> Resolution | None:
+        """The version that an identity gets without upstream's answer."""
+        version = await self.last_known(identity)
+        if version is None or not await self._gate.fallbacks.may_read(self._subject, identity, version):
+            return None
+        return version.details.resolution
 
     def _asked_by(self, identity: Identity) -> FileAtUrl:
         is_kept = self._subject.scope in self._gate.kept.scopes()
@@ -192,10 +203,10 @@ class FileAuthority(Authority[ResolvedFile]):
         return await self._gate.fallbacks.may_read(self._subject, identity, version)
 
     async def _version_in_outage(self, identity: Identity, known: Resolution) -> Version[ResolvedFile]:
-        if identity.credential is not None and known.validator is not None and not known.validator.is_unique:
-            # The key would compute this in the queue of accepted credentials, which made-up ones must not delay.
-            await self._library.fingerprints.of(identity.credential, self._location.host, is_accepted=False)
         asked = self._asked_by(identity)
+        if asked.credential is not None and known.validator is not None and not known.validator.is_unique:
+            # The key would compute this in the queue of accepted credentials, which made-up ones must not delay.
+            await self._library.fingerprints.of(asked.credential, asked.host, is_accepted=False, for_pod=asked.for_pod)
         return self._version(asked, known, await self._library.keys.key_in_outage(asked, known))
 
     def _version(self, asked: FileAtUrl, resolution: Resolution, key: ContentKey | None) -> Version[ResolvedFile]:

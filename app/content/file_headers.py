@@ -83,6 +83,11 @@ def for_other_origin(fields: Fields) -> Fields:
     return tuple(field for field in fields if field[0].lower() in _PREFERENCES)
 
 
+def secrets(fields: Fields) -> Fields:
+    """Those of a request's headers that may be secret."""
+    return tuple(field for field in fields if field[0] not in _PREFERENCES)
+
+
 def credential_of(authorization: str | None, fields: Fields) -> str | None:
     """One text for all in a request that may be a credential. It is hashed, and must not change."""
     if not fields:
@@ -116,12 +121,13 @@ def varies_by(response: Fields) -> set[str]:
     return _members(dict(response).get("vary", ""))
 
 
-def is_selected_by(response: Fields, request: Fields) -> bool:
-    """Whether a response says that it depends on any of a request's headers.
+def selecting(response: Fields, request: Fields) -> Fields:
+    """Those of a request's headers on which a response says that it depends.
 
     `User-Agent` does not count. Many servers name it only because they do not compress for some browsers.
     """
-    return not (varies_by(response) - {"user-agent"}).isdisjoint(name for name, _ in request)
+    names = varies_by(response) - {"user-agent"}
+    return tuple(field for field in request if field[0] in names)
 
 
 def is_private(response: Fields) -> bool:

@@ -72,6 +72,16 @@ class Name:
         return cls(hashlib.sha256(f"variant:{url.identity} {fingerprint}".encode()).hexdigest())
 
     @classmethod
+    def of_any_variant(cls, url: "Name") -> Self:
+        """The latest variant of a URL, for any headers. It shows that there are some."""
+        return cls(hashlib.sha256(f"any variant:{url.identity}".encode()).hexdigest())
+
+    @classmethod
+    def of_alike(cls, url: "Name", fingerprint: str) -> Self:
+        """The version of a URL that upstream gave with and without the headers that have this fingerprint."""
+        return cls(hashlib.sha256(f"alike:{url.identity} {fingerprint}".encode()).hexdigest())
+
+    @classmethod
     def of_headers(cls, name: "Name") -> Self:
         """The headers of the file that a name stands for. It resolves to a `Resolution.headers_record`."""
         return cls(hashlib.sha256(f"headers:{name.identity}".encode()).hexdigest())

@@ -9,7 +9,7 @@ import logging
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field, replace
-from typing import Protocol
+from typing import Protocol, TypeVar
 
 from app.cache.entry import Entry
 from app.cache.layout import CHUNKS_MAX, Meta
@@ -17,7 +17,7 @@ from app.cache.open_file import Slice
 from app.concurrency.single_flight import SingleFlight
 from app.content.byte_range import ByteRange, chunk_count
 from app.content.digest import Digest
-from app.content.file_headers import may_be_stored
+from app.content.file_headers import Fields, may_be_stored, secrets
 from app.content.key import ContentKey
 from app.content.location import BlobInRegistry, FileAtUrl, Location
 from app.content.manifest_document import is_document_type
@@ -34,6 +34,8 @@ from app.reading.reader import Reader
 from app.reading.resolver import Resolver
 
 log = logging.getLogger(__name__)
+
+Reported = TypeVar("Reported", Stat, Resolution)
 
 
 @dataclass(frozen=True, slots=True)
@@ -211,7 +213,7 @@ class Library:
 
         async def ask_upstream() -> Resolution:
             is_restless = replaced.is_restless(name)
-            stat = _by_cache_control(location, await self._sources.upstream.stat(location))
+            stat = by_cache_control(location, await self._sources.upstream.stat(location))
             found = Resolution(
                 stat.size,
                 media_type=stat.media_type,
@@ -240,6 +242,7 @@ class Library:
             usable=is_current,
             ttl_seconds=ttl_seconds,
             is_stored=not is_trial,
+            is_anonymous=not is_trial and location.authorization is None and signature is None,
         )
 
     async def find_version(self, location: FileAtUrl, version: Resolution, key: ContentKey | None) -> Found:
@@ -351,15 +354,16 @@ class Library:
             await self.cache.transit.wait_if_kept(found.entry)
 
 
-def _by_cache_control(location: FileAtUrl, stat: Stat) -> Stat:
+def by_cache_control(location: FileAtUrl, stat: Reported) -> Reported:
     """What upstream has reported of a file. If it must not be cached, its ETag is no validator, but only a header."""
     if digest_in_path(location.url) is not None:  # A layer never changes, whatever its store says about the URL.
         return replace(stat, headers=tuple(field for field in stat.headers if field[0] != "cache-control"))
-    if stat.validator is None or (location.is_kept and location.credential is None):
+    if stat.validator is None or (location.is_kept and location.authorization is None):
         return stat
-    if may_be_stored(stat.headers, is_shared=location.credential is None and not stat.validator.is_unique):
+    has_secret = location.authorization is not None or bool(secrets(location.headers))
+    if may_be_stored(stat.headers, is_shared=not has_secret and not stat.validator.is_unique):
         return stat
-    etag = () if stat.validator.etag is None else (("etag", stat.validator.etag),)
+    etag: Fields = () if stat.validator.etag is None else (("etag", stat.validator.etag),)
     return replace(stat, validator=None, headers=tuple(sorted((*stat.headers, *etag))))
 
 

@@ -69,7 +69,7 @@ class Resolver:
         self._catalogues = catalogues
         self._credential_ttl_seconds = credential_ttl_seconds
         self._trusts_nodes = trusts_nodes
-        self._clock = clock
+        self.clock = clock
         # Each name has a namespace, with a key for each credential (`_for`). No timeout, because that would create a
         # task for each lookup.
         self._fresh = SimpleMemoryCache(timeout=0)
@@ -91,6 +91,7 @@ class Resolver:
         usable: Usable = _always,
         ttl_seconds: float | None = None,
         is_stored: bool = True,
+        is_anonymous: bool = False,
     ) -> Resolution:
         """A resolution of `name` that upstream gave to this credential within the time to live.
 
@@ -103,11 +104,12 @@ class Resolver:
             usable: checks the resolution of other nodes.
             ttl_seconds: replaces `--tag-ttl`. A file's `Cache-Control` may shorten both.
             is_stored: whether the result becomes the last known one of `name`.
+            is_anonymous: whether upstream gets no secret although there is a `credential`, as from a pod without one.
         """
         seconds = self.ttl_seconds if ttl_seconds is None else ttl_seconds
         if credential is not None:
             seconds = min(seconds, self._credential_ttl_seconds)
-        since = self._clock() - seconds
+        since = self.clock() - seconds
         found = await self.fresh(name, credential)
         if found is not None and found.seen_at > since:
             return found
@@ -125,12 +127,13 @@ class Resolver:
             try:
                 found = await ask_upstream()
             except ContentUnknown:
-                if credential is None:  # Upstream may hide from one credential what it gives to others.
+                # Upstream may hide from one credential what it gives to others.
+                if credential is None or is_anonymous:
                     if (known := self._table.get(name)) is not None and known.digest is not None:
                         await self._keep(Name.of_deleted(name), known)
                     await self.forget(name)
                 raise
-            return await remember(replace(found, seen_at=self._clock()))
+            return await remember(replace(found, seen_at=self.clock()))
 
         request = name, location, credential
         found = await self._asking_nodes.ask((*request, delegate), from_nodes) if self._trusts_nodes else None
@@ -159,7 +162,7 @@ class Resolver:
 
     async def note(self, name: Name, found: Resolution) -> None:
         """Store and advertise a resolution that this node has found out in another way than by `resolve`."""
-        await self._keep(name, replace(found, seen_at=self._clock()))
+        await self._keep(name, replace(found, seen_at=self.clock()))
 
     async def store(self, name: Name, found: Resolution) -> None:
         """Store and advertise what upstream has answered, unless nearly the same is stored."""
@@ -207,7 +210,7 @@ class Resolver:
 
     def age_seconds(self, resolution: Resolution) -> float:
         """How long ago upstream gave a resolution. The clock of another node may be ahead."""
-        return max(0.0, self._clock() - resolution.seen_at)
+        return max(0.0, self.clock() - resolution.seen_at)
 
     async def forget(self, name: Name) -> None:
         """Delete the resolution of a name that upstream does not know any more."""

@@ -119,6 +119,16 @@ def test_refusal_at_one_listener_holds_at_the_other(world: World, tmp_path: Path
         assert [gets(client, target, **headers) for client in (node, pod)] == [None, None]
 
 
+@pytest.mark.parametrize("headers", [{}, {"Accept-Language": "en"}], ids=["plain", "default header"])
+def test_deleted_file_is_not_served_in_an_outage(world: World, tmp_path: Path, headers: dict[str, str]) -> None:
+    with node_and_pod(world, tmp_path, *NOW) as (node, pod):
+        assert gets(pod, file_at(world, "open"), **headers)
+        for status in (404, 500):
+            world.origin.at("/files/open", always(response(status)))
+            node.restart()
+            assert gets(pod, file_at(world, "open"), **headers) is None
+
+
 def test_other_hosts_get_403_that_names_the_option(world: World, tmp_path: Path) -> None:
     layer = list(image(world, "open/app"))[-1].partition("?")[0]
     with trap() as port, node_and_pod(world, tmp_path, "--upstream-allow", FORBIDDEN_HOST) as (_, pod):

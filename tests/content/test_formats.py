@@ -77,6 +77,8 @@ def test_name_of_each_constructor() -> None:
         "of_copy": Name.of_copy("url:1"),
         "of_url": Name.of_url("https://Files.Test/a?b=1&sv=2&sig=3"),
         "of_variant": Name.of_variant(Name("url"), "fingerprint"),
+        "of_any_variant": Name.of_any_variant(Name("url")),
+        "of_alike": Name.of_alike(Name("url"), "fingerprint"),
         "of_headers": Name.of_headers(Name("url")),
     }
     assert names.keys() == constructors_of(Name)
@@ -90,6 +92,8 @@ def test_name_of_each_constructor() -> None:
         "of_copy": "1d17504fa0c4f6b8080fe0dab5773fb9498d23a1ad285b77b3505d01b29c8599",
         "of_url": "7613c4adeb1245b3806d9a2bdc4b07634d0c53a1e19f9ebce67ef84dc938ad1e",
         "of_variant": "43957f27c64f878803020041354cca42f3664d342522bbd7c6d101704b097a52",
+        "of_any_variant": "6583c7650a93a9c8fae05d2f21eb92abfd90953f321fbb9a0f0b9719b28d2e19",
+        "of_alike": "e28092993307d4d04faad83fce5c5426ae7d8e57ee86b35fa184848e79108217",
         "of_headers": "0a480168bf2ee0864bfec1af70e479e5f313b7b85f2d091e2b84f84f0d7eb2fe",
     }
 

@@ -1,0 +1,163 @@
+"""When a client's headers make a variant of a file, and what that client gets from one node in an outage."""
+
+import asyncio
+import json
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from app.consent import variants
+from tests.consent.in_process import LocalNode, local_node
+from tests.consent.pulls import NOW
+from tests.integration.test_file_headers import AS_FILE, BY_TIME, HASH, TOKEN, body, choosing, downloads
+from tests.support.origin import Origin, always, file
+from tests.support.waiting import wait_until
+from tests.upstream.conversation import Asked, Script, Wire, response
+
+JAVA, NODE_JS = {"Accept": "text/html, */*; q=.2"}, {"Accept-Language": "*"}
+DOWN = always(response(500))
+
+
+@pytest.fixture(scope="module")
+def origin() -> Iterator[Origin]:
+    with Origin.running() as running:
+        yield running
+
+
+@pytest.fixture(scope="module")
+def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalNode]:
+    """It asks upstream about each request."""
+    with local_node(tmp_path_factory.mktemp("variants"), *NOW) as running:
+        yield running
+
+
+@pytest.fixture(autouse=True)
+def _without_plans(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("app.routes.responses.shortcut.PLAN_SECONDS", 0.0)
+
+
+def version(number: int) -> Script:
+    return file(b"v%d" % number, ETag=f'"{number}"')
+
+
+def with_header(name: str, script: Script, otherwise: Script) -> Script:
+    return choosing(lambda sent: script if name in sent else otherwise)
+
+
+def after(seconds: float, script: Script) -> Script:
+    async def late(asked: Asked, wire: Wire) -> None:
+        await asyncio.sleep(seconds)
+        await script(asked, wire)
+
+    return late
+
+
+def is_ready(node: LocalNode) -> bool:
+    return any(one["ready_nodes"] for one in json.loads(node.ask("/api/v1/goals").body)["goals"])
+
+
+def test_outage_that_begins_before_the_plain_request(origin: Origin, node: LocalNode) -> None:
+    url = origin.at("/begins", version(1))
+    assert body(node, url, JAVA) == b"v1"
+    origin.at("/begins", with_header("accept-language", version(1), DOWN))
+    assert node.ask(f"/blobs/{url}", method="HEAD", headers=NODE_JS).status == 200
+    origin.at("/begins", DOWN)
+    assert body(node, url, NODE_JS) == b"v1"
+
+
+def test_token_works_while_the_plain_request_is_limited(origin: Origin, node: LocalNode) -> None:
+    """The stored version is equal, but only another credential may read it."""
+    url = origin.at("/limited", version(1))
+    assert body(node, url, {"Authorization": "Basic bWFkZTp1cA=="}) == b"v1"
+    origin.at("/limited", with_header("private-token", version(1), DOWN))
+    assert body(node, url, TOKEN) == b"v1"
+
+
+def test_change_after_a_remembered_answer_makes_no_variant(origin: Origin, tmp_path: Path) -> None:
+    url = origin.at("/changed", version(1))
+    with local_node(tmp_path) as node:
+        assert body(node, url, JAVA) == b"v1"
+        origin.at("/changed", version(2))
+        assert body(node, url, NODE_JS) == b"v2"
+        node.restart()
+        assert body(node, url) == b"v2"
+    assert downloads(origin, "/changed") == 2
+
+
+def test_remembered_answer_makes_no_variant_in_an_outage(origin: Origin, tmp_path: Path) -> None:
+    """Only the answer to the client's own request is still fresh."""
+    url = origin.at("/remembered", with_header("accept", version(2), file(b"v2", ETag='"2"', Cache_Control="no-cache")))
+    with local_node(tmp_path) as node:
+        assert body(node, url, JAVA) == b"v2"
+        origin.at("/remembered", file(b"v3", ETag='"3"', Cache_Control="no-cache"))
+        assert body(node, url) == b"v3"
+        origin.at("/remembered", DOWN)
+        assert body(node, url, JAVA) == b"v3"
+
+
+def test_variant_ends_when_its_headers_stop_mattering(origin: Origin, node: LocalNode) -> None:
+    url = origin.at("/ends", with_header("accept", version(2), version(1)))
+    assert body(node, url, JAVA) == b"v2"
+    for script in (version(9), DOWN):
+        origin.at("/ends", script)
+        assert body(node, url, JAVA) == b"v9"
+
+
+def test_slow_upstream_costs_one_copy(origin: Origin, node: LocalNode, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(variants, "PLAIN_SECONDS", 0.1)
+    url = origin.at("/slow", after(0.2, version(1)))
+    assert [body(node, url, headers) for headers in (JAVA, NODE_JS)] == [b"v1"] * 2
+    assert downloads(origin, "/slow") == 1
+
+
+def test_unanswered_plain_request_is_not_repeated(
+    origin: Origin, node: LocalNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(variants, "PLAIN_SECONDS", 0.1)
+    url = origin.at("/unanswered", with_header("private-token", version(1), after(5, DOWN)))
+
+    def plain_requests_after_download() -> int:
+        assert body(node, url, TOKEN) == b"v1"
+        return sum("private-token" not in asked.headers for asked in origin.asked_for("/unanswered"))
+
+    assert plain_requests_after_download() == plain_requests_after_download() > 0
+
+
+def test_header_in_vary_that_selected_the_same_file(origin: Origin, node: LocalNode) -> None:
+    url = origin.at("/alike", file(b"same", ETag=HASH, Vary="Accept"))
+    assert body(node, url, JAVA) == b"same"
+    origin.at("/alike", DOWN)
+    node.restart()
+    assert [body(node, url, headers) for headers in (JAVA, JAVA | NODE_JS, AS_FILE)] == [b"same", b"same", 502]
+
+
+def test_refused_variant_is_not_replaced_by_the_plain_file(origin: Origin, node: LocalNode) -> None:
+    url = origin.at("/hidden", with_header("private-token", version(2), version(1)))
+    assert [body(node, url, headers) for headers in ({}, TOKEN)] == [b"v1", b"v2"]
+    origin.at("/hidden", with_header("private-token", always(response(401)), version(1)))
+    assert body(node, url, TOKEN) == 401
+    origin.at("/hidden", DOWN)
+    assert [body(node, url, headers) for headers in ({}, TOKEN)] == [b"v1", 502]
+
+
+def test_accept_is_no_credential_for_a_private_file(origin: Origin, node: LocalNode) -> None:
+    url = origin.at("/private", file(b"mine", ETag=BY_TIME, Cache_Control="private"))
+    assert [body(node, url, JAVA) for _ in range(2)] == [b"mine"] * 2
+    assert downloads(origin, "/private") == 2
+
+
+@pytest.mark.parametrize("sent", [{"Cache_Control": "no-store"}, {"Vary": "*"}, {"Vary": "Accept"}], ids=str)
+def test_kept_file_is_shared_with_default_headers(origin: Origin, tmp_path: Path, sent: dict[str, str]) -> None:
+    path = f"/kept/{tmp_path.name}"
+    personal = file(b"mine", ETag='"mine"', Cache_Control="no-store")
+    url = origin.at(path, with_header("private-token", personal, file(b"kept", ETag=BY_TIME, **sent)))
+    (keep := tmp_path / "keep.json").write_text(json.dumps({"keep": [{"url": url}]}))
+    with local_node(tmp_path, *NOW, "--keep-file", str(keep)) as node:
+        wait_until(lambda: is_ready(node), "keeping")
+        assert [body(node, url, headers) for headers in (JAVA, {"X-Attempt-Id": "1"})] == [b"kept"] * 2
+        assert downloads(origin, path) == 1
+        assert [body(node, url, TOKEN) for _ in range(2)] == [b"mine"] * 2
+        assert downloads(origin, path) == 3
+        origin.at(path, DOWN)
+        assert [body(node, url, headers) for headers in (JAVA, {"Accept": "application/xml"})] == [b"kept"] * 2
