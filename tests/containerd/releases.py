@@ -3,6 +3,7 @@
 import os
 import shutil
 import subprocess
+from collections.abc import Callable
 from dataclasses import dataclass
 from functools import cache
 
@@ -60,7 +61,9 @@ def containerd_2() -> Programs:
     return Programs.find(f"{folder_of('containerd')}:{os.environ['PATH']}")
 
 
-with_each_release = pytest.mark.parametrize(
-    "programs", [containerd_1, containerd_2], ids=["containerd 1", "containerd 2"], indirect=True
-)
-"""Runs a test that depends on the fixture `programs` with both releases."""
+def with_releases(*releases: Callable[[], Programs]) -> pytest.MarkDecorator:
+    """Runs a test that depends on the fixture `programs` with each of these releases."""
+    return pytest.mark.parametrize("programs", releases, ids=lambda one: one.__name__.replace("_", " "), indirect=True)
+
+
+with_each_release = with_releases(containerd_1, containerd_2)

@@ -8,9 +8,11 @@ from pathlib import Path
 import pytest
 
 from tests.containerd.entrances import ENTRANCES, Entrance, Site, old_tags, pull, running_site
-from tests.containerd.releases import Programs, with_each_release
+from tests.containerd.releases import Programs, containerd_1, containerd_2, with_releases
+from tests.support.seeds import sized
 
-pytestmark = [pytest.mark.system, with_each_release]
+# In the short form, test_stopped_registry.py pulls through these entrances with the other release.
+pytestmark = [pytest.mark.system, with_releases(containerd_1, *sized([], soak=[containerd_2]))]
 
 
 @pytest.fixture(scope="module")

@@ -8,10 +8,12 @@ import pytest
 from tests.containerd.entrances import ENTRANCES, Site, old_tags, pull_all, running_site
 from tests.containerd.fleet import REGISTRY_NAME
 from tests.containerd.kubelet import pull_image
-from tests.containerd.releases import Programs, with_each_release
+from tests.containerd.releases import Programs, containerd_1, containerd_2, with_releases
 from tests.support.oci import build_image
+from tests.support.seeds import sized
 
-pytestmark = [pytest.mark.system, with_each_release]
+# In the short form, test_fresh_tags.py pulls through these entrances with the other release.
+pytestmark = [pytest.mark.system, with_releases(containerd_2, *sized([], soak=[containerd_1]))]
 
 
 @pytest.fixture(scope="module")

@@ -58,10 +58,10 @@ def nodes(new_folder: Callable[[], Path], registry: Registry) -> Iterator[list[N
 @pytest.mark.parametrize(
     ("how", "other_source"),
     [
-        ("is killed", "upstream"),
         ("stalls", "another node"),
         ("leaves", "upstream"),
-        *sized([], soak=[("is killed", "another node")]),
+        # tests/containerd/test_faults.py kills the only peer during a pull.
+        *sized([], soak=[("is killed", "upstream"), ("is killed", "another node")]),
     ],
 )
 def test_download_survives_loss_of_sending_node(

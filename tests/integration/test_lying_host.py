@@ -15,14 +15,16 @@ from tests.support import made
 from tests.support.nodes import Node
 from tests.support.oci import MANIFEST
 from tests.support.origin import Origin, file
+from tests.support.seeds import sized
 from tests.support.wire import End, Reply
 
 pytestmark = pytest.mark.system
 
-SIZE = (7 << 19) + 123
+CHUNK_BYTES = sized(128 << 10, soak=1 << 20)
+SIZE = 7 * CHUNK_BYTES // 2 + 123
 """Three and a half chunks, in bytes."""
 
-RANGES = [(1_500_000, 2_600_000), (0, 0), (SIZE - 70_000, SIZE - 1)]
+RANGES = [(3 * CHUNK_BYTES // 2 - 77, 5 * CHUNK_BYTES // 2 + 77), (0, 0), (SIZE - CHUNK_BYTES // 15, SIZE - 1)]
 
 
 @dataclass(frozen=True)
@@ -89,7 +91,7 @@ def hosts() -> Iterator[Hosts]:
 
 @pytest.fixture(scope="module")
 def nodes(cluster: Cluster, hosts: Hosts) -> list[Node]:
-    return cluster(3, *hosts.options)
+    return cluster(3, *hosts.options, "--chunk-size", str(CHUNK_BYTES))
 
 
 def ask_range(node: Node, target: str, first: int, last: int) -> Reply:

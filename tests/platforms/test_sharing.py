@@ -27,6 +27,8 @@ from tests.support.waiting import wait_until
 pytestmark = pytest.mark.system
 
 LAYER_BYTES = sized(200_000, soak=2 << 20)
+ACCESSES = sized(["private"], soak=["public", "private"])
+"""Of the images that come from a peer. The test of restarts pulls public ones on each platform."""
 DOCUMENTED = {"aks", "containerd-2", "eks-containerd-2", "gke", "k3s", "kind", "rke2", "talos"}
 """The platforms in docs/platforms.md."""
 
@@ -132,9 +134,10 @@ def kubelet(request: pytest.FixtureRequest, new_folder: Callable[[], Path]) -> I
 def pulled(
     kubelet: Kubelet, stores: dict[str, PublishedRegistry], nodes: list[Node]
 ) -> dict[str, tuple[OciImage, str]]:
-    """An image of each registry, and its name. containerd has pulled it through the first node."""
+    """An image for each kind of access, and its name. containerd has pulled it through the first node."""
     images = {}
-    for access, store in stores.items():
+    for access in ACCESSES:
+        store = stores[access]
         image = build_image(seed=f"{kubelet.name}/{access}", layers=1, layer_size=LAYER_BYTES)
         images[access] = image, store.publish(image, f"on/{kubelet.name}")
         kubelet.run(kubelet.mirrors(store.registry, nodes[0]).start)
@@ -143,7 +146,7 @@ def pulled(
     return images
 
 
-@pytest.mark.parametrize("access", ["public", "private"])
+@pytest.mark.parametrize("access", ACCESSES)
 def test_second_pull_comes_from_peer(
     access: str,
     kubelet: Kubelet,

@@ -175,8 +175,9 @@ async def wrong_pages_after_pause(
     return f"{target} paused at {pause_at}, {disturbances}: {wrong} wrong pages" if wrong else ""
 
 
-@pytest.mark.parametrize("read_ahead_kib", [128, 8192])
-@pytest.mark.parametrize("file_system", ["ext4", "xfs"])
+@pytest.mark.parametrize(
+    ("file_system", "read_ahead_kib"), [("ext4", 8192), ("xfs", 8192), ("xfs", 128), *sized([], soak=[("ext4", 128)])]
+)
 async def test_bytes_in_a_socket_never_change(tmp_path: Path, file_system: str, read_ahead_kib: int) -> None:
     rng = random.Random(SEED)
     with disk(tmp_path, file_system, read_ahead_kib=read_ahead_kib) as root:
