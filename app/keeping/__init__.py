@@ -74,7 +74,8 @@ if an outage interrupts the download of a moved tag, the goal fails once, and is
 Unless Refused, the node then *secures* its copy: `app.consent` gives it the access list of the other holders,
 and says for whom the copy is ready. That is all clients, or those of nodes with the holder's credential, or else
 only credentials that upstream has accepted before. If it is none of them, the copy stays, but is *closed*: failed.
-Only a holder that has hashed and secured its copy can confirm it to one that wants to give its own up.
+Only a holder that has hashed and secured its copy can confirm it to one that wants to give its own up. A closed
+copy from the time when a model was public does not replace a private one.
 
 When a holding ends
 -------------------

@@ -12,7 +12,7 @@ from dataclasses import replace
 
 from cachetools import TTLCache
 
-from app.calls.documents import GoalQuestion, GoalReports
+from app.calls.documents import GoalQuestion, GoalReport, GoalReports
 from app.calls.nodes import OtherNodes
 from app.calls.table import GOALS
 from app.consent.repositories import scope_of
@@ -120,9 +120,7 @@ class KeptVersions:
         others = ranked(goal.id, self.list.holders(goal, held.version) - {self.list.facts.me})
         for name in sorted(others, key=lambda one: one not in same)[:ASKED_MAX]:
             reports = (await self._ask(name, GoalQuestion(goal=goal.id))).goals
-            if any(
-                one.stays and one.version == held.version and one.content in (None, held.content) for one in reports
-            ):
+            if any(_can_replace(one, held) for one in reports):
                 return True
         return False
 
@@ -199,3 +197,9 @@ class KeptVersions:
         except (SourceError, TimeoutError) as error:
             log.debug("%s did not answer about what it keeps: %s", name, error)
             return GoalReports()
+
+
+def _can_replace(report: GoalReport, held: Holding) -> bool:
+    """A copy that was made while a model was public is closed now, unless it is ready."""
+    is_same = report.version == held.version and report.content in (None, held.content)
+    return report.stays and is_same and (not held.is_private or report.is_private or report.state == "ready")

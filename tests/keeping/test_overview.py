@@ -1,10 +1,11 @@
 """What a holder reports about its copy, and how the reports of several are combined."""
 
-from unittest.mock import MagicMock
+from dataclasses import replace
+from unittest.mock import AsyncMock, MagicMock
 
 import pytest
 
-from app.calls.documents import GoalReport
+from app.calls.documents import GoalReport, GoalReports, GoalState
 from app.consent.copies import Audience, Closed, Open
 from app.content.reference import parse_reference
 from app.keeping.formats import Holding
@@ -12,6 +13,7 @@ from app.keeping.goal import Goal, Progress
 from app.keeping.listing.entries import ListEntry
 from app.keeping.overview import Overview
 from app.keeping.rows import row_of
+from app.keeping.versions import KeptVersions
 
 GOAL = Goal(parse_reference("https://files.test/a"))
 
@@ -28,6 +30,19 @@ def report_of(progress: Progress) -> GoalReport:
 @pytest.mark.parametrize(("access", "stays"), [(None, False), (Open(Audience.NODES), True), (Closed("why"), True)])
 def test_new_holder_counts_only_after_it_has_secured_its_copy(access: Open | Closed | None, stays: bool) -> None:
     assert report_of(Progress(GOAL, access=access, is_checked=True)).stays == stays
+
+
+@pytest.mark.parametrize(
+    ("is_private", "state", "counts"), [(False, "failed", False), (False, "ready", True), (True, "failed", True)]
+)
+async def test_closed_public_copy_does_not_replace_a_private_one(
+    is_private: bool, state: GoalState, counts: bool
+) -> None:
+    held = Holding("url:1", 0.0, {"url:1": 1}, is_private=True)
+    report = report_of(Progress(GOAL, state, access=Open(Audience.EVERYBODY), is_checked=True))
+    reports = GoalReports(goals=[replace(report, version=held.version, is_private=is_private)])
+    kept, others = MagicMock(holders=lambda *_: {"other"}), MagicMock(ask=AsyncMock(return_value=reports))
+    assert await KeptVersions(kept, others, MagicMock(), MagicMock()).has_successor(GOAL, held) == counts
 
 
 @pytest.mark.parametrize(
