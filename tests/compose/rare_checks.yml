@@ -1,4 +1,4 @@
-# Each health check starts runc and a program. At the usual intervals, they would take more CPU time than the nodes.
+# Each health check starts runc and a program, which takes CPU time from the other tests.
 x-node: &node
   healthcheck:
     interval: 15s
