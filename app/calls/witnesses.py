@@ -32,7 +32,7 @@ from peerd_gossip import Member
 log = logging.getLogger(__name__)
 
 KEEPING_ASKED_MAX = 2
-"""How many holders are asked in addition, if they have the content."""
+"""How many holders of each entry are asked in addition, if they have the content."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,11 +44,11 @@ class NodeWitnesses:
     client: PeerClient
 
     async def reports(
-        self, key: ContentKey, scope: Name, host: str, *, thorough: bool, holders: Collection[str] = ()
+        self, key: ContentKey, scope: Name, host: str, *, thorough: bool, holders: Sequence[Collection[str]] = ()
     ) -> Sequence[Report]:
         """Return the report of one node that has the content, or if `thorough`, those of several and of its homes.
 
-        These always include some of the `holders` of a kept scope. Only they may know that the content belongs to it.
+        These always include some of each group of `holders` that have it. Only they may know that it is kept.
         """
         if not thorough and self.client.delays.is_overloaded():
             return []  # No report would arrive in time, and each request may cost both nodes a handshake.
@@ -58,9 +58,8 @@ class NodeWitnesses:
         if key.names_digest:
             digest = Digest.parse(key.text)
             keys += [ContentKey.of_unverified(digest, host), ContentKey.of_private(digest, host)]
-        having = self.peers.holders(
-            [text for one in keys for text in (advertised.whole(one), advertised.stretch(one, 0))], path
-        )
+        texts = [text for one in keys for text in (advertised.whole(one), advertised.stretch(one, 0))]
+        having = self.peers.holders(texts, path)
         # Many nodes may have a layer in other images than the requested one, and only one may have imported that.
         importers, in_scope = (
             set(self.peers.holders([advertised.name(name.identity)], path)) for name in (Name.of_imports(scope), scope)
@@ -71,11 +70,21 @@ class NodeWitnesses:
             reports = [await self._first_report(first, path)]
         else:
             roster = self.roster()
-            names = set(holders)
-            keeping = [member for member in having if member.name in names][:KEEPING_ASKED_MAX]
+            keeping = self._some_of_each(holders, texts, path) if holders else []
             members = {*first, *keeping, *roster.homes(chunk_hash(key.text, 0))} - {roster.me}
             reports = await asyncio.gather(*(self._report(one, path) for one in members))
         return [report for report in reports if report is not None]
+
+    def _some_of_each(self, groups: Sequence[Collection[str]], texts: Sequence[str], path: str) -> list[Member]:
+        """Choose few nodes that advertise the content, but enough from each group. Most groups overlap."""
+        having = {member.name: member for member in self.peers.advertising(texts)}
+        chosen: list[Member] = []
+        for group in groups:
+            lacking = KEEPING_ASKED_MAX - sum(member.name in group for member in chosen)
+            if lacking > 0:
+                others = (having[name] for name in sorted(having.keys() & group) if having[name] not in chosen)
+                chosen += self.peers.best(others, path)[:lacking]
+        return chosen
 
     async def _first_report(self, holders: Sequence[Member], path: str) -> Report | None:
         """The holders share one deadline. The later steps of a pull avoid those that miss it."""

@@ -5,7 +5,7 @@ seen itself, because only holders hear of all refusals.
 """
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial, reduce
@@ -95,6 +95,11 @@ class Holders:
     def names(self, scope: Name) -> Sequence[str]:
         """See `Kept.holders`."""
         return self._kept.holders(scope)
+
+    def by_entry(self, scope: Name) -> Sequence[Collection[str]]:
+        """The holders of each entry, and then those of the whole scope, who may keep a replaced version."""
+        groups = (*self._kept.holders_of_entries(scope), frozenset(self.names(scope)))
+        return [group for group in groups if group]
 
     def is_holder(self, scope: Name) -> bool:
         """Whether this node is one."""

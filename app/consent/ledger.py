@@ -40,9 +40,9 @@ class Witnesses(Protocol):
     """Other nodes, which have records too."""
 
     async def reports(
-        self, key: ContentKey, scope: Name, host: str, *, thorough: bool, holders: Collection[str] = ()
+        self, key: ContentKey, scope: Name, host: str, *, thorough: bool, holders: Sequence[Collection[str]] = ()
     ) -> Sequence[Report]:
-        """The report of one node that has the content; or if `thorough`, of several, and some of them `holders`."""
+        """The report of one node that has the content; or if `thorough`, of several, and of some `holders` too."""
 
 
 class Ledger:
@@ -67,7 +67,7 @@ class Ledger:
         """What this node and those that have the content know about it."""
         others: Sequence[Report] = ()
         if self._witnesses is not None:
-            holders = self.holders.names(scope) if thorough else ()
+            holders = self.holders.by_entry(scope) if thorough else ()
             others = await self._witnesses.reports(key, scope, host, thorough=thorough, holders=holders)
         return reduce(Report.__or__, others, self._records.report(key, scope, host))
 

@@ -1,7 +1,7 @@
 """The gate's inputs and outputs: a `Subject` and its `Authority` go in, and a `Version` comes out."""
 
 from abc import ABC, abstractmethod
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final, Generic, Literal, Protocol, TypeVar
 
@@ -170,6 +170,9 @@ class Kept(Protocol):
 
     def holders(self, scope: Name) -> Sequence[str]:
         """The live nodes that keep content of a listed scope and its access list, in the same order on all nodes."""
+
+    def holders_of_entries(self, scope: Name) -> Sequence[Collection[str]]:
+        """For each entry in a scope, the live nodes that have a complete copy."""
 
     def keeps(self, key: ContentKey, scope: Name) -> bool:
         """Whether this node keeps some content as a part of a scope."""

@@ -61,6 +61,10 @@ class KeptRepositories:
             return ()
         return ranked(scope.identity, self._list.facts.nodes(Statement.ACCESS.about(scope.identity)))
 
+    def holders_of_entries(self, scope: Name) -> Sequence[Collection[str]]:
+        """See `Kept`."""
+        return [self._list.holders(goal) for goal in self._list.goals_in(scope)]
+
     def keeps(self, key: ContentKey, scope: Name) -> bool:
         """Whether this node keeps some content as a part of a repository."""
         return any(key.text in held.parts or key.text in held.keys for held in self._list.held_in(scope))

@@ -79,3 +79,17 @@ async def test_late_holders_have_not_failed_while_all_responses_are_late() -> No
     assert not await node.witnesses.reports(ContentKey("url:a"), NAME, "registry.test", thorough=False)
     assert node.clock() - began == pytest.approx(ANSWER_SECONDS + ANSWER_SECONDS_MIN)
     assert not node.ranking.failing()
+
+
+async def test_holders_of_each_entry_are_asked_however_many_nodes_have_the_content() -> None:
+    me, *others = nodes = members(200)
+    rng = random.Random(1)
+    client = Mock(call=AsyncMock(side_effect=SourceUnavailable("it does not matter")))
+    peers = Peers(Gossip(nodes), client, Ranking(float, rng), Bitfields(rng), metrics=Metrics(me.name))
+    names = [one.name for one in others]
+    groups = [set(names[:3]), set(names[3:4]), set(names[:2]), set(names)]
+    witnesses = NodeWitnesses(peers, lambda: Roster.of(me, others), client)
+    await witnesses.reports(ContentKey("url:a"), NAME, "registry.test", thorough=True, holders=groups)
+    asked = {call.args[0].name for call in client.call.call_args_list}
+    assert asked >= {*names[:2], names[3]}
+    assert len(asked) <= 9, "four witnesses, the home, and at most four holders"

@@ -8,7 +8,7 @@ A chunk is only accepted if it has the checksum that the node sent with it.
 import asyncio
 import logging
 import time
-from collections.abc import Callable, Coroutine, Iterator, Sequence
+from collections.abc import Callable, Coroutine, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from typing import Any, Protocol, TypeVar
 
@@ -162,9 +162,16 @@ class Peers:
         return await self.first(self.holders(texts, path)[:ASKED_MAX], lambda member: self.document(member, path, read))
 
     def holders(self, texts: Sequence[str], path: str) -> list[Member]:
-        """Return the nodes that advertise any of `texts`, in the order in which to ask them for `path`."""
-        holders = {member.name: member for text in texts for member in self.gossip.holders(key_hash(text))}
-        return self.ranking.order(holders.values(), path, zone=self.gossip.me.zone)
+        """Return the `best` of the nodes that advertise any of `texts`."""
+        return self.best(self.advertising(texts), path)
+
+    def advertising(self, texts: Sequence[str]) -> list[Member]:
+        """Return all nodes that advertise any of `texts`."""
+        return list({member.name: member for text in texts for member in self.gossip.holders(key_hash(text))}.values())
+
+    def best(self, members: Iterable[Member], path: str) -> list[Member]:
+        """Return the first of these nodes to ask for `path`. Of many, only a random sample is considered."""
+        return self.ranking.order(members, path, zone=self.gossip.me.zone)
 
     async def first(
         self, members: Sequence[Member], ask: Callable[[Member], Coroutine[Any, Any, T | None]]
