@@ -33,6 +33,9 @@ LOGINS_FAIL = "401"
 PAGE, PAGE_BYTES = "page", b"<html>Maintenance</html>"
 """An outage in which the registry and the hub send nodes a page with status 200."""
 
+PAUSE_SECONDS_MAX = 4.0
+"""How long a node sends no request after a 429."""
+
 TOKEN = "token"
 TOKEN_HEADER = "Private-Token"
 
@@ -97,6 +100,8 @@ class Upstream:
         expired: the users whose password or token is no longer valid.
         closed_at: when each repository that is or was private has become so.
         outage_at: when an outage has last begun or ended.
+        outage_ends: when each has ended.
+        pages_in_pauses: the nodes and users that have got a page while the robot paused after a 429, and nothing since.
         lost: the parts that a cleanup has deleted.
         password: the number of the robot's newest one. The one before is valid too.
         fails_in_download: whether an outage begins with the next download of a blob or file.
@@ -118,6 +123,8 @@ class Upstream:
         self.outage: str | None = None
         self.outage_at = -math.inf
         self.outage_ends: list[float] = []
+        self.pages_in_pauses: set[tuple[str, str | None]] = set()
+        self._robot_paused_until = -math.inf
         self.fails_in_download = False
         self.answers: list[Answered] = []
         self._answers_to: dict[tuple[str | None, str], list[Answered]] = {}
@@ -173,7 +180,7 @@ class Upstream:
         if is_download and self.fails_in_download and not ("/manifests/" in path or path.startswith("/api/")):
             self.fails_in_download, self.outage = False, "502"
         if self.is_down:
-            return self._failure(url, node)
+            return self._failure(url, node, self._login(authorization)[0])
         needs_token = self.has_tokens and node is not None and path.startswith("/v2/")
         challenge = {"WWW-Authenticate": f'Bearer realm="https://{HOST}/token"' if needs_token else 'Basic realm="it"'}
         user, is_logged_in = self._login(authorization)
@@ -198,13 +205,22 @@ class Upstream:
             said = Answered(
                 len(self.answers), node, user, repository, reference, reply.status, *about, time.monotonic()
             )
-            self.answers.append(said)
-            self._answers_to.setdefault((user, repository), []).append(said)
+            self._note(said)
         return reply
 
-    def _failure(self, url: str, node: str | None) -> Reply:
+    def _note(self, said: Answered) -> None:
+        self.answers.append(said)
+        self._answers_to.setdefault((said.user, said.repository), []).append(said)
+        if said.status == 200:
+            self.pages_in_pauses.discard((said.node, said.user))
+
+    def _failure(self, url: str, node: str | None, user: str | None) -> Reply:
         """A file can be a page itself, so the file server sends none."""
+        if self.outage == "429" and user == ROBOT:
+            self._robot_paused_until = time.monotonic() + PAUSE_SECONDS_MAX
         if self.outage == PAGE and node is not None and not url.startswith(FILES_URL):
+            if time.monotonic() < self._robot_paused_until:
+                self.pages_in_pauses.add((node, user))
             return Reply(200, {"Content-Type": "text/html"}, PAGE_BYTES)
         return Reply(429 if self.outage == "429" else 502)
 

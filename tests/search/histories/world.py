@@ -20,7 +20,7 @@ from tests.search.histories.rules.downloads import Downloads
 from tests.search.histories.rules.holders import Holders
 from tests.search.histories.rules.images import Images
 from tests.search.histories.rules.kept import Kept
-from tests.search.histories.rules.limits import Limit
+from tests.search.histories.rules.limits import Limit, first_of
 from tests.search.histories.rules.progress import Progress
 from tests.search.histories.rules.ready import Promise, Ready
 from tests.search.histories.rules.violations import Violation, Visit
@@ -226,7 +226,8 @@ class World:
                 if set(got[user]) == {200}:
                     return
         message = f"{tag} is ready, but in an outage, pods at {machine.name} have got {got}"
-        self.excuse(Violation(promise.rule, message), promise.limit)
+        has_page = any((machine.name, user) in self.upstream.pages_in_pauses for user in promise.users if user)
+        self.excuse(Violation(promise.rule, message), promise.limit or first_of({Limit.UNJUDGED_PAGE: has_page}))
 
     async def _try_refused(self, machine: Machine, user: str, tag: str) -> None:
         self._counts[f"{kind_of(tag)} with a refused secret"] += 1

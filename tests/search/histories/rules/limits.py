@@ -29,6 +29,7 @@ class Limit(Enum):
     REFUSED = SECURITY, "the node that saw this gives that credential nothing private of the repository or URL"
     REFUSED_ELSEWHERE = SECURITY, "It gets nothing private of the repository, whatever other nodes have recorded."
     REFUSED_PART = SECURITY, "any other 404, another 4xx, or a login page | only the requested blob, file or manifest"
+    UNJUDGED_PAGE = SECURITY, "It does count if no holder can ask, as in the pause after a 429."
     LOST_RECORD = OUTAGES, "What they do not know to be allowed is refused, also if a record was lost."
     EVICTED = OUTAGES, "assumes that some node still has the content"
     NEVER_SEEN = KEEPING, "A private image can be pulled only with a credential that nodes saw accepted for it before."
