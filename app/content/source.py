@@ -304,8 +304,8 @@ class Catalogue(Protocol):
     async def find(self, keys: Sequence[ContentKey]) -> Stat | None:
         """Size and media type of content that is stored under any of `keys`; None if it is unknown."""
 
-    async def resolve(self, name: Name) -> Resolution | None:
-        """The last known resolution of a tag or URL."""
+    async def resolve(self, name: Name, *, thorough: bool = False) -> Resolution | None:
+        """The last known resolution of a tag or URL: that of any node, or if `thorough`, the newest of several."""
 
 
 Named = ManifestInRegistry | FileAtUrl | HubRequest

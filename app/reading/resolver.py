@@ -185,9 +185,10 @@ class Resolver:
                     return found.with_headers_of(record)
         return found
 
-    async def known(self, *names: Name) -> list[Resolution]:
+    async def known(self, *names: Name, thorough: bool = False) -> list[Resolution]:
         """The resolutions that this node, its containerd and other nodes have for these names, the newest first."""
-        known = [*map(self.remembered, names), *[await one.resolve(name) for one in self._catalogues for name in names]]
+        known = list(map(self.remembered, names))
+        known += [await one.resolve(name, thorough=thorough) for one in self._catalogues for name in names]
         return sorted(filter(None, known), key=lambda one: one.seen_at, reverse=True)
 
     async def last_known(self, name: Name, usable: Usable = _always, *, is_here: Usable = _never) -> Resolution | None:
@@ -198,7 +199,7 @@ class Resolver:
         """
         own = self._table.get(name)
         heard = await self.known(name)
-        kept = await self.known(Name.of_kept(name))
+        kept = await self.known(Name.of_kept(name), thorough=True)  # A holder may have missed the newest version.
         complete = [one for one in heard if any(map(one.agrees_with, kept)) or await is_here(one)] if kept else []
         for found in (*sorted([*complete, *kept], key=lambda one: one.seen_at, reverse=True), *heard):
             if await usable(found):

@@ -36,7 +36,7 @@ class OtherNodes:
     async def find(self, keys: Sequence[ContentKey]) -> Stat | None:
         return Stat(5, None) if self.keys.intersection(keys) else None
 
-    async def resolve(self, name: Name) -> Resolution | None:
+    async def resolve(self, name: Name, *, thorough: bool = False) -> Resolution | None:
         return self.names.get(name)
 
 

@@ -11,6 +11,7 @@ from app.calls.delegate import NameDelegate
 from app.calls.witnesses import NodeWitnesses
 from app.consent.formats import Report
 from app.content.key import ContentKey
+from app.content.names import Resolution
 from app.errors import SourceUnavailable
 from app.observability.metrics import Metrics
 from app.swarm.client import Peers
@@ -93,3 +94,13 @@ async def test_holders_of_each_entry_are_asked_however_many_nodes_have_the_conte
     asked = {call.args[0].name for call in client.call.call_args_list}
     assert asked >= {*names[:2], names[3]}
     assert len(asked) <= 9, "four witnesses, the home, and at most four holders"
+
+
+@pytest.mark.parametrize("seed", range(4))
+async def test_newest_version_counts_if_holders_keep_different_ones(seed: int) -> None:
+    me, *others = nodes = members(4)
+    rng = random.Random(seed)
+    kept = {one: Resolution(1, seen_at=seen_at) for one, seen_at in zip(others, (10.0, 30.0, 20.0), strict=True)}
+    client = Mock(call=AsyncMock(side_effect=lambda member, *_: kept[member]))
+    peers = Peers(Gossip(nodes), client, Ranking(float, rng), Bitfields(rng), metrics=Metrics(me.name))
+    assert await peers.resolve(NAME, thorough=True) == Resolution(1, seen_at=30.0)

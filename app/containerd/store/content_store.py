@@ -184,7 +184,7 @@ class ContainerdStore:
         """What a name resolves to, in the form that nodes use among each other."""
         return self._names.get(name)
 
-    async def resolve(self, name: Name) -> Resolution | None:
+    async def resolve(self, name: Name, *, thorough: bool = False) -> Resolution | None:  # noqa: ARG002
         """What a tag resolves to in containerd."""
         return self.remembered(name)
 

@@ -153,9 +153,14 @@ class Peers:
                 return Stat(stat.size, None, stat.media_type)
         return None
 
-    async def resolve(self, name: Name) -> Resolution | None:
-        """Return how a node has resolved a name."""
-        return await self._ask([advertised.name(name.identity)], protocol.name_path(name), Resolution.from_json)
+    async def resolve(self, name: Name, *, thorough: bool = False) -> Resolution | None:
+        """Return how a node has resolved a name. If `thorough`, several are asked, and the newest answer counts."""
+        texts, path = [advertised.name(name.identity)], protocol.name_path(name)
+        if not thorough:
+            return await self._ask(texts, path, Resolution.from_json)
+        asked = self.holders(texts, path)[:ASKED_MAX]
+        found = await asyncio.gather(*(self.document(member, path, Resolution.from_json) for member in asked))
+        return max(filter(None, found), key=lambda one: one.seen_at, default=None)
 
     async def _ask(self, texts: Sequence[str], path: str, read: Callable[[bytes], T]) -> T | None:
         """Get a document from a node that advertises any of `texts`."""
