@@ -44,6 +44,7 @@ from tests.search.histories.upstream import (
     basic,
     bearer,
     file_headers,
+    is_lasting,
     login,
 )
 from tests.search.histories.versions import (
@@ -246,7 +247,8 @@ class World:
             reply = await self._get(visit, path, sends, headers)
             # containerd waits for a challenge. Only other clients show a node their password for a token server.
             if visit.user and not sends and reply.status != 200 and (reply.status == 401 or self.upstream.has_tokens):
-                headers["Authorization"] = basic(sends := visit.user, password)
+                sends = visit.user
+                headers["Authorization"] = basic(sends, password) if is_lasting(sends) else login(sends)
                 reply = await self._get(visit, path, sends, headers)
             return reply
 

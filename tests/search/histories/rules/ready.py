@@ -149,9 +149,10 @@ class Ready:
         return is_lasting(user) and not self._upstream.has_tokens
 
     def _ever_accepted(self, image: Version) -> list[str]:
-        """The users of the repository, except for tokens. Those are good for one pull."""
+        """The users of the repository, except for those of a token server's tokens. These are good for one pull."""
         given = (one for one in self._upstream.answers if (one.repository, one.status) == (image.repository, 200))
-        return list(dict.fromkeys(one.user for one in given if one.user and is_lasting(one.user)))
+        users = dict.fromkeys(one.user for one in given if one.user)
+        return [user for user in users if is_lasting(user) or not self._upstream.has_tokens]
 
     def _is_said_to_be_for_all(self, machine: Machine, version: Version) -> bool:
         """Whether the holders say that each client of a node gets a version."""
