@@ -47,7 +47,7 @@ class Fallbacks:
             verdict = await self.evidence.verdict(subject, identity, version, reports[key], is_deleted=is_deleted)
             if verdict is None:
                 continue
-            serve = partial(self._serve, subject, authority, identity, version, verdict)
+            serve = partial(self._serve, subject, authority, identity, version, verdict, reports[key])
             fallback = Fallback(serve, verdict.needs_outage, silent_seconds)
             if not verdict.needs_outage:
                 return fallback
@@ -55,7 +55,7 @@ class Fallbacks:
         if only_in_outage:
             return only_in_outage[0]
         if subject.is_open_in_outage and subject.fixed is not None:
-            serve = partial(self._serve, subject, authority, ANONYMOUS, subject.fixed, Verdict())
+            serve = partial(self._serve, subject, authority, ANONYMOUS, subject.fixed, Verdict(), Report())
             return Fallback(serve, needs_outage=True)
         scopes = [self.ledger.record(subject.scope), *(report.scope for report in reports.values())]
         return _error(subject, scopes, silent_seconds)
@@ -101,6 +101,7 @@ class Fallbacks:
         identity: Identity,
         version: Version[T],
         verdict: Verdict,
+        report: Report,
         reason: PeerdError,
     ) -> Version[T]:
         version = version.with_size(verdict.size)
@@ -109,6 +110,8 @@ class Fallbacks:
             self.ledger.record_opened(subject.key, subject.scope)
         if identity != ANONYMOUS and version.key is not None:
             await self.ledger.record_use(subject, identity, version.key)
+            if subject.fixed is not None and report.is_in_kept_scope:
+                self.ledger.record_part(version.key, subject.scope)
         if subject.stale_kind is not None:
             self.served_stale(subject.stale_kind, subject.location, version.age_seconds, reason)
         return version

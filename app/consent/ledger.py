@@ -307,6 +307,11 @@ class Ledger:
         self._records.put(key, self.record(key) | copy)
         return True
 
+    def record_part(self, key: ContentKey, scope: Name) -> None:
+        """This node gets private content of a kept scope without upstream. Others may ask it instead of a holder."""
+        if not (record := self.record(key)).grants:
+            self._records.put(key, record | Record(is_private=True, grants={copied_in(scope): None}))
+
     async def copy_grants(self, key: ContentKey, scope: Name, host: str) -> None:
         """Record who may read content by what other nodes know, because this node's copy may outlast them."""
         report = await self.report(key, scope, host)

@@ -134,6 +134,17 @@ async def test_grant_outlasts_its_node_and_covers_what_is_kept_of_the_repository
 
 
 @in_cluster
+async def test_node_that_got_kept_content_in_an_outage_is_a_witness_for_it(cluster: Cluster) -> None:
+    await cluster.holder()
+    assert await cluster.visit(ALICE, OLD_LAYER)
+    cluster.begin_outage()
+    node = await cluster.node()
+    assert await node.admits(LAYER, ALICE)
+    assert node.records.report(ContentKey.of_digest(LAYER), SCOPE, HOST).is_in_kept_scope
+    assert [await node.admits(LAYER, one) for one in (BOB, ANONYMOUS)] == [False, False]
+
+
+@in_cluster
 async def test_list_passes_to_the_next_holder_before_it_is_ready(cluster: Cluster) -> None:
     first = await cluster.holder()
     assert [await cluster.visit(one) for one in (ALICE, BOB)] == [True, True]
