@@ -6,7 +6,6 @@ seen itself, because only holders hear of all refusals.
 
 import asyncio
 from collections.abc import Collection, Sequence
-from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial, reduce
 from typing import Protocol
@@ -255,9 +254,11 @@ class Holders:
                 for scope in due - running:
                     running.add(scope)
                     tasks.create_task(exchange(scope), name="exchange of an access list")
-                with suppress(TimeoutError):
+                try:
                     async with asyncio.timeout_at(round_at):
                         await self._woken.wait()
+                except TimeoutError:
+                    round_at = clock()  # A timer may fire a moment early.
 
     def retire_unlisted(self) -> None:
         """Only the refusals remain of a scope that has left the list of kept content."""
