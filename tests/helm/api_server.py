@@ -11,6 +11,7 @@ import threading
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from copy import deepcopy
 from dataclasses import dataclass, field
 from email.message import Message
 from pathlib import Path
@@ -313,9 +314,9 @@ class _Handler(Handler):
             self._stream(request.key, query)
         else:
             status, document = self.api.answer(request)
+            if self.command != "GET":  # Before the answer, or the command could end before its change is pending.
+                self.api.changed("update" if request.verb == "patch" else request.verb, deepcopy(document))
             self._answer(status, document)
-            if self.command != "GET":
-                self.api.changed("update" if request.verb == "patch" else request.verb, document)
 
     def _stream(self, key: Key, query: dict[str, list[str]]) -> None:
         """Send each object, and again after each change (Kubernetes, "Efficient detection of changes")."""
