@@ -29,7 +29,7 @@ def test_a_flash_crowd_takes_little_longer_than_each_link_needs(seed: int) -> No
 
 @pytest.mark.parametrize("seed", SEEDS[:1])
 def test_slow_and_dead_nodes_hardly_delay_the_others(seed: int) -> None:
-    outcome = flash_crowd(sized(12, soak=100), seed=seed, chunks=384, slow=1, killed=1)
+    outcome = flash_crowd(sized(40, soak=100), seed=seed, chunks=384, slow=1, killed=1)
     assert outcome.upstream_copies <= 1.05
     assert outcome.changes_of_peer > 0
     assert outcome.slowest < 1.3
