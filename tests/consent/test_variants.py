@@ -10,7 +10,7 @@ import pytest
 from app.consent import variants
 from tests.consent.in_process import LocalNode, local_node
 from tests.consent.pulls import NOW
-from tests.integration.test_file_headers import AS_FILE, BY_TIME, HASH, TOKEN, body, choosing, downloads
+from tests.consent.varying import AS_FILE, BY_TIME, HASH, TOKEN, body, choosing, downloads
 from tests.support.origin import Origin, always, file
 from tests.support.waiting import wait_until
 from tests.upstream.conversation import Asked, Script, Wire, response

@@ -1,27 +1,23 @@
 """A file through `/blobs` is the one that upstream gives to the client's headers, and equal files cost one copy."""
 
 import json
-from collections.abc import Callable, Mapping
 from pathlib import Path
 
 import pytest
 
-from tests.consent.in_process import LocalNode, local_node
+from tests.consent.in_process import local_node
 from tests.consent.pulls import NOW
+from tests.consent.varying import AS_FILE, BY_TIME, HASH, TOKEN, body, choosing, downloads
 from tests.support import made
 from tests.support.nodes import Node, running_nodes, wait_until_agreed
 from tests.support.origin import Origin, always, file
 from tests.support.waiting import wait_until
-from tests.upstream.conversation import Asked, Script, Wire, response
+from tests.upstream.conversation import response
 
 pytestmark = pytest.mark.system
 
 SIZE = 50_000
-HASH = f'"{"5d" * 16}"'
-BY_TIME = '"65f1-c350"'
 DISPOSITION = 'attachment; filename="w\xc3\xa9ights.bin"'
-TOKEN = {"PRIVATE-TOKEN": "made-up"}
-AS_FILE = {"Accept": "application/octet-stream"}
 DEFAULTS = (
     {"User-Agent": "curl/8.14.1", "Accept": "*/*"},
     {"User-Agent": "Go-http-client/1.1", "Accept-Encoding": "gzip"},
@@ -30,26 +26,6 @@ DEFAULTS = (
     {"User-Agent": "sdk", "X-Attempt-Id": "1"},
     {"User-Agent": "sdk", "X-Attempt-Id": "2"},
 )
-
-
-def choosing(choose: Callable[[Mapping[str, str]], Script]) -> Script:
-    """A script that depends on the request's headers."""
-
-    async def script(asked: Asked, wire: Wire) -> None:
-        await choose(asked.headers)(asked, wire)
-
-    return script
-
-
-def downloads(origin: Origin, path: str) -> int:
-    """The requests for more than the size."""
-    return sum(asked.headers.get("range") != "bytes=0-0" for asked in origin.asked_for(path))
-
-
-def body(node: Node | LocalNode, url: str, headers: Mapping[str, str] | None = None) -> bytes | int:
-    """The file, or else the status."""
-    reply = node.ask(f"/blobs/{url}", headers=headers)
-    return reply.body if reply.status == 200 else reply.status
 
 
 @pytest.mark.parametrize("vary", ["Origin", "Accept-Encoding, User-Agent"])

@@ -52,7 +52,7 @@ class Knows:
 
     resolution: Resolution
 
-    async def resolve(self, name: Name, *_: object) -> Resolution | None:
+    async def resolve(self, name: Name, *_: object, **_options: bool) -> Resolution | None:
         return self.resolution if name == NAME else None
 
 

@@ -320,6 +320,8 @@ INTENDED: dict[str, Callable[[Difference], bool] | None] = {
     "Errors that the node does not see": None,
     "Errors of files": _error_of_file,
     "Files without a validator": _no_validator,
+    "Headers": None,
+    "A header that changes with each request": None,
     "Servers without ranges": _no_ranges,
 }
 """The rule of each row; None if no situation leads to it."""

@@ -102,7 +102,9 @@ FAULTS = {
         2, {"list", "lose", "open/app:all"}, ("keeping/parts.py", "for part in parts:", "for part in ():")
     ),
     "any-platform-is-a-copy": _fault(
-        3, {"two platforms", "each", "delete"}, ("keeping/versions.py", "one.content in (None, held.content)", "True")
+        3,
+        {"two platforms", "each", "delete"},
+        ("keeping/versions.py", "report.content in (None, held.content)", "True"),
     ),
     "kept-names-are-trimmed": _fault(
         4,
