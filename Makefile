@@ -17,8 +17,8 @@ COMPARE_FROM ?= $(NEW_SEED)
 HISTORIES ?= --count 5000
 # `-k` matches markers and files: all searches, and the system tests that have a long form.
 SOAK ?= tests bench/tests
-# Number of test processes. Many tests wait for real time-outs, so each of two cores needs three to stay busy.
-JOBS ?= 6
+# Number of test processes. Many tests wait for real time-outs: with six, two cores are idle for a fifth of the run.
+JOBS ?= 9
 NEW_SEED := $(strip $(shell od -An -N4 -tu4 /dev/urandom))
 
 # Overrides the environment, because tests start many Python processes, and each would compile the whole project first.
