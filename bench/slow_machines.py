@@ -64,7 +64,7 @@ class World:
         """Remove all content from the machines with limits."""
         for machine, disk in zip(self.machines, self.disks, strict=True):
             machine.forget()
-            disk.flush()
+            disk.trim()
         self.fleet.wait_until_advertised()
 
     def measure(

@@ -22,12 +22,13 @@ from typing import NamedTuple
 from bench.servers import Missing
 
 _SECTOR_BYTES = 512
+_BLOCK_BYTES = 4096
 _REQUEST_BYTES_MAX = 1 << 20
 _BURST_SECONDS = 0.05
 """How much idle time the disk may make up for, so that waiting for a CPU does not slow it down further."""
 
 # From linux/fuse.h, protocol 7.28.
-_GETATTR, _OPEN, _READ, _WRITE, _INIT, _INTERRUPT = 3, 14, 15, 16, 26, 36
+_GETATTR, _OPEN, _READ, _WRITE, _STATFS, _INIT, _INTERRUPT, _FALLOCATE = 3, 14, 15, 16, 17, 26, 36, 43
 _FUSE_BIG_WRITES, _FUSE_MAX_PAGES = 1 << 5, 1 << 22
 _FOPEN_DIRECT_IO = 1
 _IN_HEADER = struct.Struct("IIQ24x")  # len, opcode, unique
@@ -37,6 +38,8 @@ _ATTR_OUT = struct.Struct("16xQQ44xII20x")  # ino, size, mode, nlink
 _OPEN_OUT = struct.Struct("8xI4x")  # open_flags
 _TRANSFER_IN = struct.Struct("8xQI20x")  # offset, size; the same for reads and writes
 _WRITE_OUT = struct.Struct("I4x")  # size
+_STATFS_OUT = struct.Struct("40xI36x")  # bsize, from which the loop device takes the unit for discarding
+_FALLOCATE_IN = struct.Struct("8xQQI4x")  # offset, length, mode
 
 _libc = ctypes.CDLL(None, use_errno=True)
 
@@ -63,6 +66,11 @@ class Disk:
     def flush(self) -> None:
         """Wait until all that was written is on this disk."""
         _run("sync", "--file-system", self.root)
+
+    def trim(self) -> None:
+        """Give the space of deleted files back to this machine, on which the image would else grow to its full size."""
+        self.flush()
+        _run("fstrim", self.root)
 
 
 @contextmanager
@@ -144,6 +152,12 @@ class _SlowFile:
             return _ATTR_OUT.pack(1, os.fstat(self._storage).st_size, S_IFREG | 0o600, 1)
         if opcode == _OPEN:
             return _OPEN_OUT.pack(_FOPEN_DIRECT_IO)
+        if opcode == _STATFS:
+            return _STATFS_OUT.pack(_BLOCK_BYTES)
+        if opcode == _FALLOCATE:
+            offset, count, mode = _FALLOCATE_IN.unpack_from(request)
+            has_failed = _libc.fallocate64(self._storage, mode, ctypes.c_int64(offset), ctypes.c_int64(count))
+            return None if has_failed else b""
         if opcode not in (_READ, _WRITE):
             return None
         offset, count = _TRANSFER_IN.unpack_from(request)

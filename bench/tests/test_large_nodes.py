@@ -81,6 +81,23 @@ def test_memory_limit_sends_a_file_through_the_throttled_disk(tmp_path: Path) ->
 
 
 @pytest.mark.system
+def test_a_trimmed_disk_stores_no_deleted_file(tmp_path: Path) -> None:
+    need_root()
+    data, image = os.urandom(4096), tmp_path / "disk.img"
+    try:
+        with throttled_disk(tmp_path, 16 * MIB, 1000 * MIB) as disk:
+            file = disk.root / "file"
+            file.write_bytes(data * 256)
+            disk.trim()
+            assert data in image.read_bytes()
+            file.unlink()
+            disk.trim()
+            assert data not in image.read_bytes()
+    except Missing as error:
+        pytest.skip(str(error))
+
+
+@pytest.mark.system
 def test_downloads_hold_the_lock_for_receiving_longer_than_cached_reads() -> None:
     need_root()
     installed("nginx", "nginx-light")
