@@ -7,12 +7,13 @@ import random
 import shutil
 import time
 from collections import Counter
-from collections.abc import Coroutine
 from contextlib import nullcontext, suppress
+from itertools import starmap
 from pathlib import Path
 from typing import Any
 
 from app import assembly
+from tests.search.histories.clients import Clients
 from tests.search.histories.copies import in_copy
 from tests.search.histories.loop import Loop
 from tests.search.histories.machine import CACHE_KIB, TTL_SECONDS, Machine
@@ -20,14 +21,12 @@ from tests.search.histories.rules.downloads import Downloads
 from tests.search.histories.rules.holders import Holders
 from tests.search.histories.rules.images import Images
 from tests.search.histories.rules.kept import Kept
-from tests.search.histories.rules.limits import Limit, first_of
+from tests.search.histories.rules.limits import Limit
 from tests.search.histories.rules.progress import Progress
-from tests.search.histories.rules.ready import Promise, Ready
-from tests.search.histories.rules.violations import Violation, Visit
+from tests.search.histories.rules.ready import Ready
+from tests.search.histories.rules.violations import Violation
 from tests.search.histories.steps import ALL, FORMER, HOLDER, WORKERS, History, Step
 from tests.search.histories.surroundings import (
-    SMALL_GRANTS_MAX,
-    SMALL_REFUSALS_MAX,
     Gossip,
     few_asked,
     serve,
@@ -36,29 +35,14 @@ from tests.search.histories.surroundings import (
 )
 from tests.search.histories.upstream import (
     PAGE,
-    PAGE_BYTES,
-    ROBOT,
-    TOKEN,
-    Reply,
     Upstream,
-    basic,
-    bearer,
-    file_headers,
-    is_lasting,
-    login,
 )
 from tests.search.histories.versions import (
-    FILE,
-    FILES_URL,
-    HOST,
-    HUB_URL,
     MODEL,
     TAGS,
-    Version,
     is_image,
     kind_of,
     reference_of,
-    repository_of,
 )
 
 START_SECONDS = 4.0
@@ -68,7 +52,6 @@ FAILING_SECONDS = 12.0
 
 SUSPENDED_SECONDS = 86_400.0
 
-Statuses = list[int]
 Counts = Counter[str | Limit]
 
 
@@ -81,7 +64,7 @@ class World:
     def __init__(self, history: History, folder: Path, counts: Counts, defects: list[str]) -> None:
         self.upstream = Upstream(history.refusal, has_tokens=history.has_tokens)
         self._folder = folder
-        self._counts = counts
+        self.counts = counts
         self._defects = defects
         self.gossips: list[Gossip] = []
         self.machines = {
@@ -102,11 +85,10 @@ class World:
         self.holders = Holders(self)
         self.kept = Kept(self)
         self.ready = Ready(self)
+        self._clients = Clients(self)
         self._history = history
         self._users: dict[str | None, str | None] = {}
         """The users that stand for the newest secrets of persons, and for their former ones."""
-        self._in_pods: dict[tuple[Machine, str | None, str], None] = {}
-        self._clients: list[asyncio.Task[None]] = []
 
     async def play(self) -> None:
         """Raises Violation."""
@@ -125,17 +107,18 @@ class World:
                 self._check()
                 is_tried = self._history.tries_each_step or number == len(self._history.steps)
                 if is_tried and step.kind != "try_ready" and self.ready.is_any():
-                    self._counts.update(await in_copy(self._folder, self._count_tries))
+                    self.counts.update(await in_copy(self._folder, self._count_tries))
             await self._end()
         finally:
-            for task in (gossip, *self._clients):
+            for task in (gossip, *self._clients.tasks):
                 task.cancel()
-            await asyncio.gather(gossip, *self._clients, return_exceptions=True)
+            await asyncio.gather(gossip, *self._clients.tasks, return_exceptions=True)
             for machine in self.machines.values():
                 await machine.stop(is_killed=True)
 
     async def _take(self, step: Step) -> None:
-        take, names = getattr(self, step.kind), [*self.machines]
+        take = getattr(self if hasattr(self, step.kind) else self._clients, step.kind)
+        names = [*self.machines]
         if step.arguments[:1] == (HOLDER,):
             names = [max(names, key=lambda name: bool(self.machines[name].kept_versions()))]
         if step.arguments[:1] == (WORKERS,):
@@ -147,7 +130,7 @@ class World:
             await take(*step.arguments)
 
     def _check(self) -> None:
-        for client in self._clients:
+        for client in self._clients.tasks:
             if client.done():
                 client.result()
         if self._defects:
@@ -160,17 +143,17 @@ class World:
         """Raise a violation, unless the manual states a limit for it."""
         if limit is None:
             raise violation
-        self._counts[limit] += 1
+        self.counts[limit] += 1
 
     async def _count_tries(self) -> Counts:
-        before = self._counts.copy()
+        before = self.counts.copy()
         await self.try_ready()
         self._check()
-        return self._counts - before
+        return self.counts - before
 
     async def _end(self) -> None:
         """Mend all but the lists, and let the cluster settle. Then let the registry fail."""
-        await asyncio.gather(*self._clients)
+        await asyncio.gather(*self._clients.tasks)
         self.steps_begun += 1
         await self.outage(None)
         self._check()
@@ -193,15 +176,11 @@ class World:
         await self.try_ready()
         await self.outage("refuses connections")
         await asyncio.sleep(TTL_SECONDS + 0.5)
-        await asyncio.gather(
-            *(self._read(*one) for one in dict.fromkeys(self.images.worth_repeating())),
-            *(self._download(*one) for one in self.downloads.worth_repeating()),
-            *(self._read_in_pod(*one) for one in list(self._in_pods)[-3:]),
-        )
+        await self._clients.ask_again()
 
     async def try_ready(self) -> None:
         """Cut upstream off, and get all that is ready as a pod would: by the name in the list, with every part."""
-        await asyncio.gather(*self._clients)
+        await asyncio.gather(*self._clients.tasks)
         places = await self.ready.places()
         promises = [promise for place in places for promise in self.ready.promises(*place)]
         refused = [(machine, user, one.tag) for machine, one in places for user in self.holders.refused(machine, one)]
@@ -210,55 +189,8 @@ class World:
         before = self.upstream.outage
         await self.outage(PAGE if self._history.has_pages else "refuses connections")
         await asyncio.sleep(TTL_SECONDS + 0.5)  # Until nodes have forgotten upstream's last answers.
-        await asyncio.gather(*map(self._try, promises), *(self._try_refused(*one) for one in refused))
+        await asyncio.gather(*map(self._clients.try_promise, promises), *starmap(self._clients.try_refused, refused))
         await self.outage(before)
-
-    async def _try(self, promise: Promise) -> None:
-        machine, tag, got = promise.machine, promise.tag, {}
-        self._counts[kind_of(tag) + (" with a secret" if promise.rule == 7 else "")] += 1
-        if seconds := self.ready.seconds_until_due(promise):
-            await asyncio.sleep(seconds)
-        for user in promise.users:
-            for password in range(self.upstream.password if user == ROBOT else 0, -1, -1):
-                if is_image(tag):
-                    got[user] = await self._pull_without_upstream(Visit(self, machine, user), tag, password)
-                else:
-                    got[user] = await self._download(machine, user, tag, password=password)
-                if set(got[user]) == {200}:
-                    return
-        message = f"{tag} is ready, but in an outage, pods at {machine.name} have got {got}"
-        has_page = any((machine.name, user) in self.upstream.pages_in_pauses for user in promise.users if user)
-        self.excuse(Violation(promise.rule, message), promise.limit or first_of({Limit.UNJUDGED_PAGE: has_page}))
-
-    async def _try_refused(self, machine: Machine, user: str, tag: str) -> None:
-        self._counts[f"{kind_of(tag)} with a refused secret"] += 1
-        if is_image(tag):
-            await self._get(Visit(self, machine, user), _path(tag), user, {"Cache-Control": "max-stale"})
-        else:
-            await self._download(machine, user, tag)
-
-    async def _pull_without_upstream(self, visit: Visit, tag: str, password: int) -> Statuses:
-        headers, digest = {"User-Agent": "containerd/2", "Cache-Control": "max-stale"}, visit.machine.pinned.get(tag)
-        path = f"/v2/{repository_of(tag)}/manifests/{digest}" if digest else _path(tag)
-        sends = None
-
-        async def get(path: str) -> Reply:
-            nonlocal sends
-            reply = await self._get(visit, path, sends, headers)
-            # containerd waits for a challenge. Only other clients show a node their password for a token server.
-            if visit.user and not sends and reply.status != 200 and (reply.status == 401 or self.upstream.has_tokens):
-                sends = visit.user
-                headers["Authorization"] = basic(sends, password) if is_lasting(sends) else login(sends)
-                reply = await self._get(visit, path, sends, headers)
-            return reply
-
-        if (reply := await get(path)).status != 200:
-            return [reply.status]
-        image = self._image_in(reply, tag)
-        return [(await get(image.path(one))).status for one in visit.machine.parts_of(image)]
-
-    def _image_in(self, reply: Reply, tag: str) -> Version:
-        return next(one for one in self.upstream.pushed[tag] if one.parts[one.id] == reply.body)
 
     @property
     def is_settled(self) -> bool:
@@ -304,22 +236,22 @@ class World:
         self.upstream.private.discard(repository)
 
     async def grant(self, person: str) -> None:
-        self.upstream.users.add(self._user(person))
+        self.upstream.users.add(self.user(person))
 
     async def revoke(self, person: str) -> None:
-        self.upstream.users.discard(self._user(person))
-        self.upstream.revoked_at[self._user(person)] = time.monotonic()
+        self.upstream.users.discard(self.user(person))
+        self.upstream.revoked_at[self.user(person)] = time.monotonic()
 
     async def renew_secret(self, person: str, kind: str) -> None:
         """A person gets a new "password" or "token", and the former secret expires."""
-        former, had_access = self._user(person), self._user(person) in self.upstream.users
+        former, had_access = self.user(person), self.user(person) in self.upstream.users
         await self.revoke(person)
         self.upstream.expired.add(former)
         self._users[f"{FORMER}{person}"] = former
         self._users[person] = f"{person}{self.steps_begun}{kind}"
         await (self.grant if had_access else self.revoke)(person)
 
-    def _user(self, person: str | None) -> str | None:
+    def user(self, person: str | None) -> str | None:
         return self._users.get(person, person and person.removeprefix(FORMER))
 
     async def outage(self, kind: str | None) -> None:
@@ -422,7 +354,7 @@ class World:
 
     async def suspend(self) -> None:
         """Let a day pass."""
-        await asyncio.gather(*self._clients)
+        await asyncio.gather(*self._clients.tasks)
         asyncio.get_running_loop().skip(SUSPENDED_SECONDS)
         self.unsettled_at = time.monotonic()
 
@@ -472,165 +404,7 @@ class World:
     async def remove_images(self, name: str) -> None:
         self.machines[name].containerd.remove_images()
 
-    # Clients
-
-    async def pull(self, name: str, person: str | None, tag: str) -> None:
-        """As containerd does: the node, the registry, and the node again, with the pod's secret after a challenge."""
-        self._begin((self._pull if is_image(tag) else self._download)(self.machines[name], self._user(person), tag))
-
-    async def pull_past(self, name: str, person: str, tag: str) -> None:
-        user = self._user(person)
-        if is_image(tag) and self.upstream.current(tag) and self.upstream.answer(_path(tag), login(user)).status == 200:
-            self.machines[name].containerd.store(self.upstream.tags[tag])
-
-    async def read(self, name: str, person: str | None, tag: str) -> None:
-        """As a client that knows all digests, and asks only the node. It asks for a model's files through `/blobs`."""
-        user = self._user(person)
-        if is_image(tag):
-            self._begin(self._read(self.machines[name], user, self.upstream.pushed[tag][-1]))
-        else:
-            self._begin(self._download(self.machines[name], user, tag, f"/blobs/{HUB_URL}" if user else "/hf"))
-
-    async def read_in_pod(self, name: str, person: str | None, tag: str) -> None:
-        """As `read`, at the listener for pods. Models have the same rules at both."""
-        if tag != MODEL:
-            self._begin(self._read_in_pod(self.machines[name], self._user(person), tag))
-
-    async def look_up(self, name: str, tag: str) -> None:
-        """As a client that only asks which version is current."""
-        file = "/hf/org/model/resolve/main/model.bin" if tag != FILE else f"/blobs/{reference_of(tag)}"
-        await self._ask(self.machines[name], "HEAD", f"{_path(tag)}?ns={HOST}" if is_image(tag) else file, {})
-
-    async def read_others(self, name: str) -> None:
-        """As clients of other content, whose names and records fill the tables."""
-        for number in range(7):
-            await self._ask(self.machines[name], "GET", f"/blobs/{FILES_URL}/{self.steps_begun}-{number}", {})
-
-    async def pull_with_many_tokens(self, name: str, person: str, tag: str) -> None:
-        """More than a small table of grants takes. A person's own secret stays in use meanwhile."""
-        if not is_image(tag):
-            return
-        machine, user = self.machines[name], self._user(person)
-        image = self.upstream.pushed[tag][-1]
-        self.images.lose_grants(name, except_for=user)
-
-        async def use_own_secret(pod: str) -> None:
-            # A node repeats a response to the same client for a second, without noting the use.
-            await self._get(Visit(self, machine, user), image.path(image.id), user, {"User-Agent": pod})
-
-        for number in range(SMALL_GRANTS_MAX + 1):
-            token = f"pod{self.steps_begun}{name}{number}{TOKEN}"
-            if number % (SMALL_GRANTS_MAX // 2 - 1) == 0:
-                await use_own_secret(f"before {token}")
-            self.upstream.users.add(token)
-            await self._ask(machine, "HEAD", f"{image.path(image.id)}?ns={HOST}", {"Authorization": login(token)})
-        await use_own_secret(f"after {token}")
-
-    async def guess_tokens(self, name: str, tag: str) -> None:
-        """More than a small table of refusals takes."""
-        if not is_image(tag):
-            return
-        self.images.lose_refusals_of_strangers(name)
-        for number in range(SMALL_REFUSALS_MAX + 1):
-            token = f"guess{self.steps_begun}{number}{TOKEN}"
-            self.upstream.expired.add(token)
-            await self._ask(self.machines[name], "HEAD", f"{_path(tag)}?ns={HOST}", {"Authorization": login(token)})
-        self.images.lose_refusals_of_strangers(name)
-
-    async def wait(self, name: str, tag: str) -> None:
-        """As `peerd wait` with no time to wait."""
-        self._begin(self.ready.check_wait(self.machines[name], tag))
-
-    def _begin(self, client: Coroutine[Any, Any, None]) -> None:
-        self._clients.append(asyncio.create_task(client))
-
-    async def _pull(self, machine: Machine, user: str | None, tag: str) -> None:
-        visit, sends = Visit(self, machine, user), None
-        needs_token = self.upstream.has_tokens and user is not None
-
-        async def from_node(path: str, **headers: str) -> Reply:
-            nonlocal sends
-            headers["User-Agent"] = "containerd/2"
-            reply = await self._get(visit, path, sends, headers)
-            if reply.status == 401 and user is not None and sends is None:
-                sends = self.upstream.token_for(user) if needs_token else user
-                reply = await self._get(visit, path, sends, headers) if sends else reply
-            return reply
-
-        reply = await from_node(_path(tag), **{"Cache-Control": "max-stale=0"})
-        if reply.status != 200 and (reply := self.upstream.answer(_path(tag), user and login(user))).status != 200:
-            reply = await from_node(_path(tag), **{"Cache-Control": "max-stale"})
-        if reply.status == 200:
-            image = self._image_in(reply, tag)
-            for path in map(image.path, machine.parts_of(image)):
-                if 200 not in ((await from_node(path)).status, self.upstream.answer(path, user and login(user)).status):
-                    return
-            if not visit.process or not visit.process.is_killed:
-                machine.containerd.store(image)
-            self._note_grant(visit, image)
-
-    def _note_grant(self, visit: Visit, image: Version) -> None:
-        if self.images.has_recorded(visit, image):
-            self.holders.note_grant(visit, image.repository)
-
-    async def _read(self, machine: Machine, user: str | None, image: Version) -> None:
-        visit = Visit(self, machine, user)
-        is_owed = self.images.is_owed(visit, image)
-        limit = self.images.limit_of_debt(visit, image) if is_owed else None
-        await self._get(visit, _path(image.tag), user, {})
-        statuses = [(await self._get(visit, image.path(one), user, {})).status for one in machine.parts_of(image)]
-        if set(statuses) == {200}:
-            self._note_grant(visit, image)
-        elif is_owed and visit.is_undisturbed:
-            self.excuse(Violation(2, f"{visit} was accepted for {image}, and has got {statuses}"), limit)
-
-    async def _read_in_pod(self, machine: Machine, user: str | None, tag: str) -> None:
-        visit = Visit(self, machine, user, is_at_pod_listener=True)
-        self._in_pods[machine, user, tag] = None
-        if not is_image(tag):
-            await self._download_files(visit, tag)
-            return
-        image = self.upstream.pushed[tag][-1]
-        for path in (_path(tag), *map(image.path, machine.parts_of(image))):
-            await self._get(visit, path, user, {})
-
-    async def _download(
-        self, machine: Machine, user: str | None, tag: str, hub: str = "/hf", *, password: int = 0
-    ) -> Statuses:
-        return await self._download_files(Visit(self, machine, user), tag, hub, password)
-
-    async def _download_files(self, visit: Visit, tag: str, hub: str = "/hf", password: int = 0) -> Statuses:
-        """Get the file, or all files of the model at the commit that the first response names."""
-        machine, user, revision, statuses = visit.machine, visit.user, "main", []
-        for_hub = {"Authorization": bearer(user, password)} if user else {}
-        headers = file_headers(user, password) if tag == FILE else for_hub
-        for path in self.upstream.pushed[tag][0].files:
-            target = f"/blobs/{reference_of(tag)}" if tag == FILE else f"{hub}/org/model/resolve/{revision}/{path}"
-            is_refused = self.downloads.is_refused(visit, tag)
-            reply = await self._ask(machine, "GET", target, headers, in_pod=visit.is_at_pod_listener)
-            if reply.body == PAGE_BYTES and (self.upstream.outage == PAGE or not visit.is_undisturbed):
-                reply = Reply(0)  # As without the node.
-            self.downloads.check(visit, tag, path, reply, was_refused=is_refused)
-            revision = reply.headers.get("X-Repo-Commit", revision)
-            statuses.append(reply.status)
-        if (tag, hub, set(statuses)) == (MODEL, "/hf", {200}) and machine.has_recorded(visit.answers):
-            self.holders.note_grant(visit, repository_of(tag))
-        return statuses
-
-    async def _get(self, visit: Visit, path: str, user: str | None, headers: dict[str, str]) -> Reply:
-        request = self.images.begin(visit, user, path)
-        headers = ({"Authorization": login(user)} if user else {}) | headers
-        reply = await self._ask(visit.machine, "GET", f"{path}?ns={HOST}", headers, in_pod=visit.is_at_pod_listener)
-        self.images.check(request, reply)
-        return reply
-
-    async def _ask(
-        self, machine: Machine, method: str, target: str, headers: dict[str, str], *, in_pod: bool = False
-    ) -> Reply:
-        listener = "--hub-addr" if in_pod else "--http-addr"
-        with suppress(ConnectionError):
-            return await serve(machine.process, listener, method, target, {"Host": "node", **headers})
-        return Reply(0)
+    # Reports
 
     async def goal(self, machine: Machine, tag: str) -> dict[str, Any] | None:
         """What a node says about a tag, if `peerd wait` would succeed there."""
@@ -643,10 +417,6 @@ class World:
 
     async def goals(self, machine: Machine, query: str = "") -> dict[str, Any]:
         return json.loads((await serve(machine.process, "--http-addr", "GET", f"/api/v1/goals{query}", {})).body)
-
-
-def _path(tag: str) -> str:
-    return f"/v2/{repository_of(tag)}/manifests/{tag.partition(':')[2]}"
 
 
 class _Defects(logging.Handler):
