@@ -50,7 +50,7 @@ OPTIONS = {
     "gossip": ("--up-to", "1000", "--without", "busy", "--seed", "1"),
     "swarm": (
         *("--up-to", "1000", "--lines", "real", "processors", "faults", "fast-lines"),
-        *("crowd", "zones", "rolling", "registry"),
+        *("crowd", "holders", "zones", "rolling", "registry"),
     ),
 }
 """The part of the longest benchmarks that the page shows."""

@@ -5,7 +5,8 @@ The crowd without limits has five rounds, of which the one with the median CPU t
 `--against OTHER` measures another version in turn with this one. Exits with 1 if a crowd misses its goals.
 
 In the crowd `cells`, the nodes form two levels of cells, as a thousand would. With `--half FILE`, every other node runs
-that version. In the crowd `one-core`, nodes, clients and the registry share one core. It may take any time.
+that version. In the crowd `one-core`, nodes, clients and the registry share one core. It may take any time. In the
+crowds with holders, further nodes have pulled the image before.
 """
 
 import argparse
@@ -14,6 +15,7 @@ import os
 import shlex
 import sys
 import tempfile
+import time
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
@@ -37,6 +39,7 @@ class Case:
     rounds: int = 1
     multiple_max: float = 1.5
     copies_max: float = 1.2
+    holders: int = 0
     has_cells: bool = False
     has_one_core: bool = False
 
@@ -46,11 +49,16 @@ CASES = {
     "4": Case(4, 16, 40, 64),
     "12": Case(12, 16, 40, 64),
     "24": Case(24, 16, 40, 64),
+    "one-holder": Case(8, 40, 80, 48, copies_max=0.05, holders=1),
+    "three-holders": Case(8, 40, 80, 48, copies_max=0.05, holders=3),
     "cells": Case(24, 16, 40, 64, multiple_max=3.0, copies_max=1.1, has_cells=True),
     "40": Case(40, 8, 40, 48, multiple_max=3.0, copies_max=1.1),
     "one-core": Case(32, 8, 40, 48, multiple_max=math.inf, copies_max=1.15, has_one_core=True),
 }
 MIXED_COPIES_MAX = 1.3
+GOSSIP_SECONDS = 3.0
+"""Until all nodes know what the holders have."""
+
 WITH_SMALL_CELLS = """
 import peerd
 from app.swarm.policy import home
@@ -103,13 +111,18 @@ def measure(case: Case, program: Path | None, half: Path | None) -> Crowd:
     """Let new nodes pull a small image, like those of a running cluster, and then measure the next."""
     with ExitStack() as stack:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="peerd-bench-")))
-        world = stack.enter_context(running_world(folder, case.nodes, case.link, case.upstream))
+        world = stack.enter_context(running_world(folder, case.holders + case.nodes, case.link, case.upstream))
         small, image = published(world, "former", 1), published(world, "image", case.size, case.layers)
         pids = stack.enter_context(running_cluster(folder / "nodes", world, program or launcher(folder, case, half)))
         crowd(world, pull(world, small), pids, world.hosts)
+        hosts = list(world.hosts.items())
+        holders, others = dict(hosts[: case.holders]), dict(hosts[case.holders :])
+        if holders:
+            crowd(world, pull(world, image), pids, holders)
+            time.sleep(GOSSIP_SECONDS)
         if case.has_one_core:  # Only now, because so many nodes would need minutes to start.
             stack.enter_context(on_one_core())
-        return crowd(world, pull(world, image), pids, world.hosts)
+        return crowd(world, pull(world, image), pids, others)
 
 
 @contextmanager
@@ -150,7 +163,8 @@ def title(case: Case) -> str:
     """Return the first column of a crowd's row."""
     cells = " in cells" if case.has_cells else ""
     core = " on one core" if case.has_one_core else ""
-    return f"{case.nodes}{cells}{core}, {f'{case.link} Mbit/s' if case.link else 'no limit'}, {case.size} MiB"
+    holders = f" and {case.holders} with the image" if case.holders else ""
+    return f"{case.nodes}{cells}{core}{holders}, {f'{case.link} Mbit/s' if case.link else 'no limit'}, {case.size} MiB"
 
 
 def row(case: Case, result: Crowd) -> tuple[str, ...]:

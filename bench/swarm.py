@@ -27,7 +27,7 @@ from typing import Any
 from bench.picture import BLUE, GREY, RED, Axis, Line, Panel, draw
 from bench.report import check, print_table
 from bench.side_by_side import processes
-from bench.simulation import Choices, Outcome, flash_crowd, rolling
+from bench.simulation import Choices, Outcome, crowd_at_holders, flash_crowd, rolling
 from bench.simulation.network import CHUNK_SIZE_BYTES, NODE_BYTES_PER_S, UPSTREAM_BYTES_PER_S
 from bench.simulation.processors import FAST_LINKS, SLOW_LINKS_ON_ONE_MACHINE
 
@@ -210,6 +210,16 @@ def one_after_the_other(runs: Runs, nodes: Sequence[int] | None, _up_to: int) ->
     return print_result
 
 
+def holders(runs: Runs, nodes: Sequence[int] | None, _up_to: int) -> PrintResult:
+    """One or three nodes have the content before the crowd begins; upstream must send no second copy."""
+    count = nodes[0] if nodes else 100
+    rows = [
+        runs.begin(f"{count} nodes at once, and {some} with the content", crowd_at_holders, count, holders=some)
+        for some in (1, 3)
+    ]
+    return lambda: min(meets_goals(row.print_result()) for row in rows)
+
+
 def few(runs: Runs, nodes: Sequence[int] | None, _up_to: int) -> PrintResult:
     """Only a tenth of the nodes want the content; with leases, the others must not download any of it."""
     count = nodes[0] if nodes else CHOICES_NODES
@@ -335,6 +345,7 @@ LINES: dict[str, Callable[[Runs, Sequence[int] | None, int], PrintResult]] = {
     "crowd": crowd,
     "zones": zones,
     "rolling": one_after_the_other,
+    "holders": holders,
     "layers": layers,
     "few": few,
     "registry": registry,

@@ -7,6 +7,6 @@ ones and check each step. docs/benchmarks.md explains the results.
 from bench.simulation.choices import Choices
 from bench.simulation.cluster import Cluster, Pull
 from bench.simulation.network import SimulatedContent
-from bench.simulation.scenarios import Outcome, flash_crowd, rolling
+from bench.simulation.scenarios import Outcome, crowd_at_holders, flash_crowd, rolling
 
-__all__ = ["Choices", "Cluster", "Outcome", "Pull", "SimulatedContent", "flash_crowd", "rolling"]
+__all__ = ["Choices", "Cluster", "Outcome", "Pull", "SimulatedContent", "crowd_at_holders", "flash_crowd", "rolling"]

@@ -119,6 +119,19 @@ def rolling(nodes: int, *, seed: int, at_once: int = 1, chunks: int = CHUNKS, zo
     return _outcome(cluster, cluster.pulls[at_once:], [content])
 
 
+def crowd_at_holders(nodes: int, *, seed: int, holders: int, chunks: int = CHUNKS) -> Outcome:
+    """A flash crowd for a blob that `holders` further nodes have read before. The durations exclude these."""
+    cluster = Cluster(holders + nodes, seed=seed)
+    content = SimulatedContent("content", chunks)
+    cluster.settle(cluster.members)
+    for group in (cluster.members[:holders], cluster.members[holders:]):
+        for member in group:
+            start = cluster.events.now + KNOWN_AFTER_SECONDS + cluster.rng.uniform(0, START_WITHIN_SECONDS)
+            cluster.pull_at(start, member, [content], CONTENTS_AT_ONCE)
+        cluster.run()
+    return _outcome(cluster, cluster.pulls[holders:], [content])
+
+
 def _outcome(cluster: Cluster, pulls: Iterable[Pull], contents: Iterable[SimulatedContent]) -> Outcome:
     # Blobs that a node reads in parallel share its link.
     seconds: defaultdict[str, float] = defaultdict(float)

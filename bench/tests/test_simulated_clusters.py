@@ -6,7 +6,7 @@ import pytest
 
 from app.swarm.policy import home
 from app.swarm.policy.source_selection import LEASE_HOLDER_STALL_SECONDS
-from bench.simulation import Choices, flash_crowd, rolling
+from bench.simulation import Choices, crowd_at_holders, flash_crowd, rolling
 from bench.simulation.cluster import Cluster
 from bench.simulation.network import SimulatedContent
 from bench.simulation.processors import FAST_LINKS, SLOW_LINKS_ON_ONE_MACHINE
@@ -25,6 +25,13 @@ def test_a_flash_crowd_takes_little_longer_than_each_link_needs(seed: int) -> No
     assert not outcome.doubles
     assert outcome.median < 1.2
     assert outcome.slowest < SLOWEST_MAX, "the registry's link alone would need at least twice as long"
+
+
+@pytest.mark.parametrize("holders", [1, 3])
+def test_a_crowd_gets_from_busy_holders_instead_of_upstream(holders: int) -> None:
+    outcome = crowd_at_holders(sized(12, soak=80), seed=1, holders=holders, chunks=sized(64, soak=256))
+    assert outcome.upstream_copies == 1.0
+    assert outcome.slowest < 2, "the holders' links alone would need at least four times as long"
 
 
 @pytest.mark.parametrize("seed", SEEDS[:1])
