@@ -49,7 +49,7 @@ CASES = {
     "4": Case(4, 16, 40, 64),
     "12": Case(12, 16, 40, 64),
     "24": Case(24, 16, 40, 64),
-    "one-holder": Case(8, 40, 80, 48, copies_max=0.05, holders=1),
+    "one-holder": Case(8, 40, 80, 48, multiple_max=2.2, copies_max=0.05, holders=1),
     "three-holders": Case(8, 40, 80, 48, copies_max=0.05, holders=3),
     "cells": Case(24, 16, 40, 64, multiple_max=3.0, copies_max=1.1, has_cells=True),
     "40": Case(40, 8, 40, 48, multiple_max=3.0, copies_max=1.1),
