@@ -76,7 +76,7 @@ def generate(folder: Path) -> None:
     run("fastapi_code_generator", *GENERATOR_OPTIONS, f"--output={folder}")
     (folder / "all_routers.py").rename(folder / "routers" / "__init__.py")
     models = folder / "models.py"
-    models.write_text(with_docstrings(models.read_text(), document["components"]["schemas"]))
+    models.write_text(built_at_first_use(with_docstrings(models.read_text(), document["components"]["schemas"])))
     format_python(folder)
     (folder / "openapi.json").write_text(json.dumps(document, indent=1, ensure_ascii=False) + "\n")
 
@@ -92,6 +92,11 @@ def with_docstrings(code: str, schemas: dict[str, Any]) -> str:
     module, _, classes = code.partition("\nclass ")
     module = module.replace("from __future__", '"""The documents of the API."""\n\nfrom __future__', 1)
     return module + re.sub(r"^class (\w+)\(.*\):$", with_docstring, "\nclass " + classes, flags=re.MULTILINE)
+
+
+def built_at_first_use(code: str) -> str:
+    """Let pydantic build the validator of each model when it is needed. A node's start needs none of them."""
+    return code.replace("frozen=True", "frozen=True, defer_build=True")
 
 
 def format_python(folder: Path) -> None:

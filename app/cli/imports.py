@@ -5,6 +5,10 @@ import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 
+_UNNEEDED = ("httpx._main", "pydantic.v1")
+"""Libraries do without these if their import fails. httpx has its command line in the first, which loads `rich`.
+FastAPI loads the second to check that no route uses it."""
+
 
 @contextmanager
 def importing() -> Iterator[None]:
@@ -12,8 +16,8 @@ def importing() -> Iterator[None]:
 
     Their objects live as long as the process, so the garbage collector scans them neither now nor later.
     """
-    # httpx loads `rich` for its own command line, unless that import fails.
-    sys.modules.setdefault("httpx._main", None)  # type: ignore[arg-type]
+    for name in _UNNEEDED:
+        sys.modules.setdefault(name, None)  # type: ignore[arg-type]
     gc.disable()
     try:
         yield

@@ -252,7 +252,7 @@ class SerfMembership:
             except SerfUnavailable:
                 if self._clock() > deadline:
                     raise
-            await asyncio.sleep(0.05)
+            await asyncio.sleep(0.01)
 
     # Reading members
 

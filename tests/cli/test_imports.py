@@ -18,14 +18,14 @@ def imported(lines: list[str]) -> set[str]:
     return {line.rpartition("|")[2].strip() for line in lines}
 
 
-def test_serving_node_loads_neither_rich_nor_cryptography(tmp_path: Path) -> None:
+def test_serving_node_loads_no_large_package_that_it_does_not_use(tmp_path: Path) -> None:
     tls = certify(tmp_path / "certs", {"node-1": "127.0.0.1"})["node-1"]
     with running_alone(tmp_path, *tls, around=LISTING_IMPORTS) as node:
         for path in ("/", "/api/v1/status", "/api/v1/findings", "/metrics/prometheus"):
             assert node.ask(path).status == 200
     modules = imported(node.program.logged("import time:"))
     assert {"fastapi", "grpc", "httpx"} <= modules
-    assert not {"rich", "cryptography"} & modules
+    assert not {"rich", "cryptography", "pydantic.v1.main"} & modules
 
 
 def test_installing_mirrors_loads_neither_the_api_nor_its_client(tmp_path: Path) -> None:

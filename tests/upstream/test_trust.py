@@ -20,8 +20,8 @@ def authorities(tmp_path: Path) -> tuple[Authority, Authority]:
 
 
 async def usual_context(ca: Path) -> ssl.SSLContext:
-    with ThreadPoolExecutor(1) as unused:
-        return (await Trust(ca, UpstreamConfig().registry_tls, unused).for_registry(None)).contexts[0]
+    with ThreadPoolExecutor(1) as thread:
+        return (await Trust(ca, UpstreamConfig().registry_tls, thread).for_registry(None)).contexts[0]
 
 
 @pytest.mark.parametrize("variable", ["SSL_CERT_FILE", "SSL_CERT_DIR"])

@@ -4,6 +4,7 @@ All requests trust the system's CAs and those of `--upstream-ca`. Requests for a
 server and its blob stores, also have the settings that containerd has for this registry.
 """
 
+import asyncio
 import codecs
 import re
 import ssl
@@ -66,7 +67,8 @@ class ClientTls:
 class Trust:
     """The TLS settings of all upstreams, which follow changes of their files.
 
-    The constructor blocks on the disk, and raises ValueError if `ca` is unusable.
+    The constructor blocks on the disk, and raises ValueError if `ca` is unusable. The system's many CAs take longer to
+    load, so a node's start does not wait for them.
 
     Args:
         ca: `--upstream-ca`.
@@ -79,14 +81,12 @@ class Trust:
         self, ca: Path | None, read: ReadRegistryTls, executor: Executor, clock: Callable[[], float] = time.monotonic
     ) -> None:
         self._read = read
-        self._authorities = _in_system_folders()
-        context = _new_context(self._authorities)
-        if ca is not None:
-            try:
-                self._authorities += _add_authorities(context, ca)
-            except (OSError, ValueError) as error:
-                raise ValueError(f"--upstream-ca {ca} cannot be used: {_cause(error)}") from error
-        self._usual = ClientTls([context])
+        try:
+            added = [] if ca is None else _add_authorities(ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT), ca)
+        except (OSError, ValueError) as error:
+            raise ValueError(f"--upstream-ca {ca} cannot be used: {_cause(error)}") from error
+        self._authorities = executor.submit(lambda: _in_system_folders() + added)
+        self._usual = executor.submit(lambda: _client_tls(RegistryTls(), self._authorities.result()))
         self._followed = Followed(self._load, executor, clock)
         # By settings and the bytes of their files. A context takes a MiB, and a new one needs new connections.
         self._loaded: WeakValueDictionary[tuple[RegistryTls, tuple[bytes | None, ...]], ClientTls]
@@ -94,17 +94,19 @@ class Trust:
 
     async def for_registry(self, registry: RegistryAt | None) -> ClientTls:
         """The settings for requests on behalf of `registry`; with None, for all others."""
-        return (registry and await self._followed.get(registry)) or self._usual
+        if not self._usual.done():
+            await asyncio.shield(asyncio.wrap_future(self._usual))
+        return (registry and await self._followed.get(registry)) or self._usual.result()
 
     def _load(self, registry: RegistryAt) -> ClientTls:
         settings = self._read(registry.name, registry.origin.host, registry.origin.port)
         if not registry.is_pull:
             settings = replace(settings, client=())
         if settings == RegistryTls():
-            return self._usual
+            return self._usual.result()
         files = [*settings.ca, *(file for pair in settings.client for file in pair)]
         key = settings, tuple(map(_bytes_if_readable, files))
-        tls = self._loaded[key] = self._loaded.get(key) or _client_tls(settings, self._authorities)
+        tls = self._loaded[key] = self._loaded.get(key) or _client_tls(settings, self._authorities.result())
         return tls
 
 
