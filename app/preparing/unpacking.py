@@ -10,7 +10,7 @@ import logging
 import math
 import os
 import time
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Sequence
 from contextlib import aclosing, nullcontext
 from dataclasses import dataclass, field
 from functools import partial
@@ -23,7 +23,7 @@ from app.cache.layout import Layout
 from app.cache.room import MARGIN, WATCH_SECONDS_MAX, Disk, Room
 from app.containerd.config import ConfigUnreadable, is_missing, read_config, release_at
 from app.containerd.store.api import ContainerdUnavailable
-from app.containerd.store.snapshots import SNAPSHOTTER, Layer, Snapshots
+from app.containerd.store.snapshots import SNAPSHOTTER, Layer, Snapshots, new_lease_id
 from app.content.image_walk import ImageWalk
 from app.content.manifest_document import DOCUMENT_SIZE_MAX, BlobDescriptor, NotAnImage, Platform, children
 from app.content.reference import ImageReference
@@ -44,6 +44,9 @@ WORK_SECONDS = 3600.0
 
 INHERITED_SECONDS = 120.0
 """How long the leases of an earlier incarnation stay after `end_take_overs`, for images where that has failed."""
+
+ABORTED_SECONDS = 1.0
+"""How long containerd may still work on a call that was cancelled."""
 
 TAKEN_OVER_AT_ONCE = 4
 
@@ -249,7 +252,7 @@ class Unpacker:
 
     async def _hold(self, containerd: Snapshots, owner: Owner, plan: _Plan) -> _Holding:
         spare = (await self._room()).spare
-        lease = await containerd.lease(self._settings.node_name, LEASE_SECONDS, plan.layers)
+        lease = await self._lease(containerd, LEASE_SECONDS, plan.layers)
         holding = _Holding(owner, plan, lease, time.monotonic() + RENEW_SECONDS, spare)
         self._holdings.append(holding)
         self._has_leases.set()
@@ -266,7 +269,7 @@ class Unpacker:
         # Kept images are in no hurry. A prepared one would fall behind the first pull by each additional flush.
         flushes = owner.is_kept or await asyncio.to_thread(_pulls_flush, self._settings)
         stored = asyncio.Semaphore(0)
-        work = await containerd.lease(self._settings.node_name, WORK_SECONDS)
+        work = await self._lease(containerd, WORK_SECONDS)
 
         async def store() -> None:
             for layer in layers:
@@ -369,6 +372,16 @@ class Unpacker:
                 log.debug("leases are not renewed or deleted now: %s", error)
                 await asyncio.sleep(1.0)
 
+    async def _lease(self, containerd: Snapshots, seconds: float, layers: Sequence[Layer] = ()) -> str:
+        """Create a lease, and return its ID. If that is interrupted, as by a pull, the lease is deleted."""
+        lease = new_lease_id()
+        try:
+            await containerd.create_lease(lease, self._settings.node_name, seconds, layers)
+        except BaseException:
+            self._discard(lease, ABORTED_SECONDS)
+            raise
+        return lease
+
     async def _tend(self, containerd: Snapshots) -> None:
         self._give_up(lambda one: one.is_complete and self._is_pulled_for(one.owner, one.plan.image))
         room = await self._room()
@@ -401,7 +414,7 @@ class Unpacker:
 
     async def _renew(self, containerd: Snapshots, holding: _Holding) -> None:
         """Replace a lease, because containerd cannot change one."""
-        lease = await containerd.lease(self._settings.node_name, LEASE_SECONDS, holding.plan.layers)
+        lease = await self._lease(containerd, LEASE_SECONDS, holding.plan.layers)
         if holding not in self._holdings:
             self._discard(lease)
             return

@@ -10,7 +10,7 @@ from app.cli import main
 from app.containerd.rpc import stub
 from app.containerd.store import snapshots
 from app.containerd.store.api import ContainerdUnavailable
-from app.containerd.store.snapshots import Layer, Snapshots
+from app.containerd.store.snapshots import Layer, Snapshots, new_lease_id
 from app.content.digest import Digest
 from app.content.manifest_document import BlobDescriptor
 from app.errors import DigestMismatch
@@ -34,7 +34,8 @@ async def pieces(data: bytes) -> AsyncIterator[bytes]:
 
 async def unpack(api: Snapshots, layer: Layer, data: bytes = TAR) -> None:
     """Unpack a layer under a lease that ends afterwards."""
-    lease = await api.lease("a", 60)
+    lease = new_lease_id()
+    await api.create_lease(lease, "a", 60)
     try:
         await api.write(layer.blob, pieces(data), lease)
         await api.unpack(layer, lease)
@@ -50,14 +51,16 @@ def remains(containerd: Containerd) -> list[str]:
 
 async def test_only_a_valid_lease_holds_a_snapshot_and_wrong_bytes_get_none(containerd: Containerd) -> None:
     async with Snapshots(containerd.socket, containerd.namespace) as api:
-        await api.lease("a", 4, [LAYER])  # containerd may delete an expired lease before it has its resources.
+        # containerd may delete an expired lease before it has its resources.
+        await api.create_lease(new_lease_id(), "a", 4, [LAYER])
         await asyncio.sleep(4)
         await unpack(api, LAYER)
         assert await api.unpacked([LAYER]) == 0
 
         other = Digest.of(b"the base layer of another image")
         forged = Layer(BLOB, other, other, None)
-        lease = await api.lease("a", 60, [LAYER, forged])
+        lease = new_lease_id()
+        await api.create_lease(lease, "a", 60, [LAYER, forged])
         with pytest.raises(ContainerdUnavailable, match="unexpected commit digest"):
             await unpack(api, LAYER, TAR[::-1])
         with pytest.raises(DigestMismatch):

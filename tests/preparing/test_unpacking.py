@@ -180,6 +180,31 @@ async def test_leases_are_renewed_until_the_goal_or_the_node_ends(
         await until(lambda: not (leases(containerd) or snapshots(containerd) or containerd.blobs()))
 
 
+@pytest.mark.parametrize("count", [1, 2], ids=["of the image", "of the work"])
+async def test_lease_is_deleted_if_its_creation_is_cancelled(
+    containerd: Containerd, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, count: int
+) -> None:
+    monkeypatch.setattr(unpacking, "ABORTED_SECONDS", 0.0)
+    call, created = Snapshots._call, []
+
+    async def without_answer(api: Snapshots, module: object, service: str, method: str, *arguments: Any) -> Any:
+        response = await call(api, module, service, method, *arguments)
+        if (service, method) == ("Leases", "Create"):
+            created.append(response)
+            if len(created) == count:
+                await asyncio.Event().wait()
+        return response
+
+    monkeypatch.setattr(Snapshots, "_call", without_answer)
+    containerd.start()
+    async with running(containerd, tmp_path) as node:
+        work = asyncio.create_task(node.unpacker.unpack(*node.images.add(build_image(seed=1))))
+        await until(lambda: len(created) == count)
+        assert len(leases(containerd)) == count
+        work.cancel()
+        await until(lambda: not leases(containerd))
+
+
 async def test_next_incarnation_takes_complete_snapshots_over_however_late(
     containerd: Containerd, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

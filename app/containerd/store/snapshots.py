@@ -58,6 +58,11 @@ class Layer:
     parent: Digest | None
 
 
+def new_lease_id() -> str:
+    """An ID that no lease has."""
+    return f"peerd-{secrets.token_hex(8)}"
+
+
 class Snapshots(ContainerdApi):
     """One connection to a namespace of containerd. All methods raise ContainerdUnavailable if a call fails."""
 
@@ -115,9 +120,11 @@ class Snapshots(ContainerdApi):
 
     # Leases
 
-    async def lease(self, owner: str, seconds: float, layers: Sequence[Layer] = ()) -> str:
-        """Create a lease that expires, and return its ID. It holds these layers, also those that are unpacked later."""
-        lease = f"peerd-{secrets.token_hex(8)}"
+    async def create_lease(self, lease: str, owner: str, seconds: float, layers: Sequence[Layer] = ()) -> None:
+        """Create a lease that expires. It holds these layers, also those that are unpacked later.
+
+        It may exist even if this fails or is cancelled, so the caller chooses its ID (`new_lease_id`).
+        """
         expiry = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(time.time() + seconds))
         labels = {"containerd.io/gc.expire": expiry, OWNER_LABEL: owner}
         await self._call(leases_pb2, "Leases", "Create", leases_pb2.CreateRequest(id=lease, labels=labels))
@@ -125,7 +132,6 @@ class Snapshots(ContainerdApi):
             for kind, name in (("content", layer.blob.digest), (f"snapshots/{SNAPSHOTTER}", layer.chain_id)):
                 request = leases_pb2.AddResourceRequest(id=lease, resource=leases_pb2.Resource(id=str(name), type=kind))
                 await self._call(leases_pb2, "Leases", "AddResource", request)
-        return lease
 
     async def leases(self, owner: str | None) -> list[str]:
         """The IDs of the leases of one node, or of all nodes."""
