@@ -95,8 +95,12 @@ def with_docstrings(code: str, schemas: dict[str, Any]) -> str:
 
 
 def built_at_first_use(code: str) -> str:
-    """Let pydantic build the validator of each model when it is needed. A node's start needs none of them."""
-    return code.replace("frozen=True", "frozen=True, defer_build=True")
+    """Let pydantic build the validator of each model when it is needed. A node's start needs none of them.
+
+    Request bodies, which have a rule for `extra` fields, are left out. pydantic warns when it builds them for FastAPI,
+    and that silences the warning only while it creates the route.
+    """
+    return code.replace("ConfigDict(frozen=True)", "ConfigDict(frozen=True, defer_build=True)")
 
 
 def format_python(folder: Path) -> None:

@@ -13,7 +13,7 @@ from pydantic import AwareDatetime, BaseModel, ConfigDict, Field, RootModel
 class Manifest(BaseModel):
     """An image manifest or index, unchanged. Only `schemaVersion` is always present."""
 
-    model_config = ConfigDict(extra="allow", frozen=True, defer_build=True)
+    model_config = ConfigDict(extra="allow", frozen=True)
     schemaVersion: Literal[2]
     mediaType: Annotated[str | None, Field(description="Its media type.")] = None
 
@@ -21,7 +21,7 @@ class Manifest(BaseModel):
 class TagList(BaseModel):
     """A page of a repository's tags, unchanged."""
 
-    model_config = ConfigDict(frozen=True, defer_build=True)
+    model_config = ConfigDict(frozen=True)
     name: Annotated[str, Field(description="The repository as the registry names it.")]
     tags: Annotated[list[str], Field(description="The tags on this page.")]
 
@@ -29,14 +29,14 @@ class TagList(BaseModel):
 class OciErrorDetail(BaseModel):
     """Details of an error."""
 
-    model_config = ConfigDict(extra="allow", frozen=True, defer_build=True)
+    model_config = ConfigDict(extra="allow", frozen=True)
     advice: Annotated[str, Field(description="How to fix the error.")]
 
 
 class Problem(BaseModel):
     """An error outside `/v2` (RFC 9457)."""
 
-    model_config = ConfigDict(extra="allow", frozen=True, defer_build=True)
+    model_config = ConfigDict(extra="allow", frozen=True)
     type: Annotated[str, Field(description="Identifies the type of problem.")] = "about:blank"
     title: Annotated[str, Field(description="The type of problem as text; with `about:blank` the name of the status.")]
     status: Annotated[int, Field(description="The HTTP status.", ge=400, le=599)]
@@ -48,14 +48,14 @@ class Problem(BaseModel):
 class HubError(BaseModel):
     """An error in the format of hubs."""
 
-    model_config = ConfigDict(frozen=True, defer_build=True)
+    model_config = ConfigDict(frozen=True)
     error: Annotated[str, Field(description="The error message.")]
 
 
 class ContainerdContent(BaseModel):
     """What the node shares from containerd's content store. The cache drops its own copies of these blobs, unless containerd discards layers."""
 
-    model_config = ConfigDict(frozen=True, defer_build=True)
+    model_config = ConfigDict(frozen=True)
     blobs: Annotated[int, Field(description="Number of layers, configurations and manifests.", ge=0)]
     size_bytes: Annotated[int, Field(description="Their size.", ge=0)]
 
@@ -63,7 +63,7 @@ class ContainerdContent(BaseModel):
 class Balance(BaseModel):
     """What a node has saved and missed since its start, in bytes. `peerd selftest` does not count."""
 
-    model_config = ConfigDict(frozen=True, defer_build=True)
+    model_config = ConfigDict(frozen=True)
     delivered: Annotated[
         int,
         Field(description="What clients got: the bytes sent to them, without `repeated`, and with `prepared`.", ge=0),
@@ -83,7 +83,7 @@ class Balance(BaseModel):
 class Addition(BaseModel):
     """An item that the list of an option lacks."""
 
-    model_config = ConfigDict(frozen=True, defer_build=True)
+    model_config = ConfigDict(frozen=True)
     option: Annotated[str, Field(description="The option, e.g. `hosts` or `upstream_allow`.")]
     value: Annotated[str, Field(description="The item.", pattern="^[!-~]+$")]
 
@@ -91,7 +91,7 @@ class Addition(BaseModel):
 class UnknownNodes(BaseModel):
     """Nodes whose findings are missing for the same reason."""
 
-    model_config = ConfigDict(frozen=True, defer_build=True)
+    model_config = ConfigDict(frozen=True)
     why: Annotated[str, Field(description="The reason, for people.")]
     nodes: Annotated[list[str], Field(description="Their names.")]
 
@@ -99,7 +99,7 @@ class UnknownNodes(BaseModel):
 class LoggedError(BaseModel):
     """A log message. Repeated messages are combined."""
 
-    model_config = ConfigDict(frozen=True, defer_build=True)
+    model_config = ConfigDict(frozen=True)
     at: Annotated[AwareDatetime, Field(description="Time of the last occurrence, in UTC.")]
     message: Annotated[str, Field(description="The message, without credentials and signatures.")]
     count: Annotated[int, Field(description="Number of occurrences.", ge=1)]
@@ -108,7 +108,7 @@ class LoggedError(BaseModel):
 class Doors(BaseModel):
     """Listen addresses as host and port; null if a listener is disabled."""
 
-    model_config = ConfigDict(frozen=True, defer_build=True)
+    model_config = ConfigDict(frozen=True)
     http: Annotated[str, Field(description="For clients on this node (`--http-addr`).")]
     metrics: Annotated[str | None, Field(description="For metrics and probes (`--metrics-addr`).")]
     hub: Annotated[str | None, Field(description="For model hubs only (`--hub-addr`).")] = None
@@ -119,7 +119,7 @@ class Doors(BaseModel):
 class Cache(BaseModel):
     """The chunk cache on disk."""
 
-    model_config = ConfigDict(frozen=True, defer_build=True)
+    model_config = ConfigDict(frozen=True)
     used_bytes: Annotated[int, Field(description="Used disk space.", ge=0)]
     quota_bytes: Annotated[int, Field(description="Maximum disk space (`--cache-size`).", ge=0)]
     limit_bytes: Annotated[
@@ -142,7 +142,7 @@ class Cache(BaseModel):
 class BytesBySource(BaseModel):
     """Bytes sent to this node's clients, by source."""
 
-    model_config = ConfigDict(frozen=True, defer_build=True)
+    model_config = ConfigDict(frozen=True)
     cache: Annotated[int, Field(description="From this node's cache.", ge=0)]
     containerd: Annotated[int, Field(description="From this node's containerd.", ge=0)]
     peer: Annotated[int, Field(description="From other nodes.", ge=0)]
@@ -152,7 +152,7 @@ class BytesBySource(BaseModel):
 class ReceivedBytes(BaseModel):
     """Bytes that this node downloaded for its clients, for other nodes and for prefetching."""
 
-    model_config = ConfigDict(frozen=True, defer_build=True)
+    model_config = ConfigDict(frozen=True)
     peer: Annotated[int, Field(description="From other nodes.", ge=0)]
     upstream: Annotated[int, Field(description="From registries and blob stores.", ge=0)]
 
@@ -160,7 +160,7 @@ class ReceivedBytes(BaseModel):
 class MemberCounts(BaseModel):
     """Number of members by state, including this node."""
 
-    model_config = ConfigDict(frozen=True, defer_build=True)
+    model_config = ConfigDict(frozen=True)
     alive: Annotated[int, Field(description="Reachable.", ge=0)]
     failed: Annotated[int, Field(description="Unreachable.", ge=0)]
     left: Annotated[
@@ -175,7 +175,7 @@ class MemberCounts(BaseModel):
 class MemberLoad(BaseModel):
     """A member's cache size, and its byte counts since its start."""
 
-    model_config = ConfigDict(frozen=True, defer_build=True)
+    model_config = ConfigDict(frozen=True)
     cache_used_bytes: Annotated[int, Field(description="Used disk space.", ge=0)]
     cache_quota_bytes: Annotated[int, Field(description="Maximum disk space.", ge=0)]
     served: BytesBySource
@@ -187,7 +187,7 @@ class MemberLoad(BaseModel):
 class Savings(BaseModel):
     """What the clients of all nodes got, and what upstream sent for it."""
 
-    model_config = ConfigDict(frozen=True, defer_build=True)
+    model_config = ConfigDict(frozen=True)
     nodes: Annotated[int, Field(description="How many nodes are counted.", ge=1)]
     unanswered: Annotated[list[str], Field(description="Live nodes that did not answer. They are not counted.")]
     served_bytes: Annotated[int, Field(description="Sent to clients.", ge=0)]
@@ -216,7 +216,7 @@ class Savings(BaseModel):
 class GoalRemark(BaseModel):
     """Nodes in the same state for the same reason."""
 
-    model_config = ConfigDict(frozen=True, defer_build=True)
+    model_config = ConfigDict(frozen=True)
     state: Annotated[
         Literal["waiting", "fetching", "unpacking", "ready", "failed", "skipped"],
         Field(description="A node that has `failed` tries again; one that has `skipped` the goal does not."),
@@ -229,7 +229,7 @@ class GoalRemark(BaseModel):
 class Holders(BaseModel):
     """The nodes that have an image."""
 
-    model_config = ConfigDict(frozen=True, defer_build=True)
+    model_config = ConfigDict(frozen=True)
     id: Annotated[str, Field(description="The item's `id`.")]
     complete: Annotated[list[str], Field(description="The names of the nodes that have all of it.")]
     partial: Annotated[list[str], Field(description="The names of the nodes that have a part of it.")]
@@ -238,7 +238,7 @@ class Holders(BaseModel):
 class Item(BaseModel):
     """An image with its layers, a file, a model with its files, or a blob of no known image."""
 
-    model_config = ConfigDict(frozen=True, defer_build=True)
+    model_config = ConfigDict(frozen=True)
     kind: Annotated[Literal["image", "file", "model", "blob"], Field(description="What it is.")]
     name: Annotated[
         str | None,
@@ -271,7 +271,7 @@ class Item(BaseModel):
 class MissingNodes(BaseModel):
     """Members whose content is missing from a list for the same reason."""
 
-    model_config = ConfigDict(frozen=True, defer_build=True)
+    model_config = ConfigDict(frozen=True)
     reason: Annotated[
         Literal["no_answer", "older_version", "truncated"],
         Field(
@@ -285,7 +285,7 @@ class MissingNodes(BaseModel):
 class PullBytes(BaseModel):
     """The compressed layers of a pull, each byte once. For a complete pull, their sum is the size of the image's layers. For any other, it is what the node has sent, including the image's configuration."""
 
-    model_config = ConfigDict(frozen=True, defer_build=True)
+    model_config = ConfigDict(frozen=True)
     present: Annotated[int, Field(description="containerd had them already.", ge=0)]
     prepared: Annotated[int, Field(description="The node had unpacked them for this pull.", ge=0)]
     cache: Annotated[int, Field(description="The node had them already.", ge=0)]
@@ -300,7 +300,7 @@ class PullBytes(BaseModel):
 class PullWait(BaseModel):
     """Something that a pull has waited for."""
 
-    model_config = ConfigDict(frozen=True, defer_build=True)
+    model_config = ConfigDict(frozen=True)
     kind: Annotated[
         Literal["upstream", "peer", "limit", "disk", "containerd"],
         Field(
@@ -314,7 +314,7 @@ class PullWait(BaseModel):
 class Content(BaseModel):
     """A blob, manifest or file that the node has cached, at least in part."""
 
-    model_config = ConfigDict(frozen=True, defer_build=True)
+    model_config = ConfigDict(frozen=True)
     key: Annotated[
         str,
         Field(
@@ -339,7 +339,7 @@ class Content(BaseModel):
 class Transfer(BaseModel):
     """One response to a client."""
 
-    model_config = ConfigDict(frozen=True, defer_build=True)
+    model_config = ConfigDict(frozen=True)
     id: Annotated[str, Field(description="Unique on this node.")]
     key: Annotated[str, Field(description="The content's key.")]
     name: Annotated[
@@ -375,7 +375,7 @@ class Transfer(BaseModel):
 class Sample(BaseModel):
     """The bytes that the node had sent to clients at one time."""
 
-    model_config = ConfigDict(frozen=True, defer_build=True)
+    model_config = ConfigDict(frozen=True)
     age_seconds: Annotated[float, Field(description="How long ago that was.", ge=0.0)]
     served: BytesBySource
 
@@ -383,7 +383,7 @@ class Sample(BaseModel):
 class Image(BaseModel):
     """Bytes of one image or file that upstream has sent to all members."""
 
-    model_config = ConfigDict(frozen=True, defer_build=True)
+    model_config = ConfigDict(frozen=True)
     name: Annotated[
         str,
         Field(
@@ -402,14 +402,14 @@ class Image(BaseModel):
 class NodeCount(RootModel[int]):
     """A number of nodes."""
 
-    model_config = ConfigDict(frozen=True, defer_build=True)
+    model_config = ConfigDict(frozen=True)
     root: Annotated[int, Field(description="A number of nodes.", ge=1)]
 
 
 class PreheatNode(BaseModel):
     """The progress of a preheat on one node."""
 
-    model_config = ConfigDict(frozen=True, defer_build=True)
+    model_config = ConfigDict(frozen=True)
     name: Annotated[str, Field(description="The node's name.")]
     state: Annotated[
         Literal["waiting", "running", "finished", "failed"], Field(description="The state of this node's part.")
@@ -433,7 +433,7 @@ class PreheatNode(BaseModel):
 class PurgedNode(BaseModel):
     """What one node removed."""
 
-    model_config = ConfigDict(frozen=True, defer_build=True)
+    model_config = ConfigDict(frozen=True)
     name: Annotated[str, Field(description="The node's name.")]
     forgotten_bytes: Annotated[int, Field(description="Freed disk space.", ge=0)]
     forgotten_contents: Annotated[
@@ -446,7 +446,7 @@ class PurgedNode(BaseModel):
 class OciError(BaseModel):
     """One error."""
 
-    model_config = ConfigDict(frozen=True, defer_build=True)
+    model_config = ConfigDict(frozen=True)
     code: Annotated[
         str,
         Field(
@@ -461,7 +461,7 @@ class OciError(BaseModel):
 class Finding(BaseModel):
     """A problem, and what to do about it."""
 
-    model_config = ConfigDict(frozen=True, defer_build=True)
+    model_config = ConfigDict(frozen=True)
     verdict: Annotated[
         Literal["warning", "failed"],
         Field(description="`failed` if it needs a repair; a warning may pass, or be intended."),
@@ -482,7 +482,7 @@ class Finding(BaseModel):
 class Node(BaseModel):
     """Identity and configuration of a node."""
 
-    model_config = ConfigDict(frozen=True, defer_build=True)
+    model_config = ConfigDict(frozen=True)
     name: Annotated[str, Field(description="Its name in the cluster (`--node-name`).")]
     zone: Annotated[str | None, Field(description="Its zone (`--zone`).")]
     version: Annotated[str, Field(description="The version of peerd.")]
@@ -515,7 +515,7 @@ class Node(BaseModel):
 class Bytes(BaseModel):
     """Bytes transferred since the start."""
 
-    model_config = ConfigDict(frozen=True, defer_build=True)
+    model_config = ConfigDict(frozen=True)
     served: BytesBySource
     received: ReceivedBytes
     uploaded: Annotated[int, Field(description="Sent to other nodes.", ge=0)]
@@ -524,7 +524,7 @@ class Bytes(BaseModel):
 class Member(BaseModel):
     """What this node knows about a member."""
 
-    model_config = ConfigDict(frozen=True, defer_build=True)
+    model_config = ConfigDict(frozen=True)
     name: Annotated[str, Field(description="Its name in the cluster.")]
     zone: Annotated[str | None, Field(description="Its zone.")]
     state: Annotated[Literal["alive", "failed", "left"], Field(description="Its state.")]
@@ -554,7 +554,7 @@ class Member(BaseModel):
 class GoalStatus(BaseModel):
     """An image, file or model that nodes should have."""
 
-    model_config = ConfigDict(frozen=True, defer_build=True)
+    model_config = ConfigDict(frozen=True)
     id: Annotated[str, Field(description="The same on all nodes.")]
     name: Annotated[
         str | None,
@@ -588,7 +588,7 @@ class GoalStatus(BaseModel):
 class ItemList(BaseModel):
     """The images, files and models of a node or of the cluster."""
 
-    model_config = ConfigDict(frozen=True, defer_build=True)
+    model_config = ConfigDict(frozen=True)
     items: Annotated[list[Item], Field(description="Most recently read first.")]
     total: Annotated[int, Field(description="Number of items before `limit` was applied.", ge=0)]
     nodes: Annotated[int, Field(description="Number of nodes that answered, including this one.", ge=1)]
@@ -603,7 +603,7 @@ class ItemList(BaseModel):
 class Pull(BaseModel):
     """One pull of an image by one machine's containerd."""
 
-    model_config = ConfigDict(frozen=True, defer_build=True)
+    model_config = ConfigDict(frozen=True)
     node: Annotated[str, Field(description="The node's name.")]
     image: Annotated[
         str | None,
@@ -649,7 +649,7 @@ class Pull(BaseModel):
 class ContentList(BaseModel):
     """One page of a node's cached content, sorted by key."""
 
-    model_config = ConfigDict(frozen=True, defer_build=True)
+    model_config = ConfigDict(frozen=True)
     contents: Annotated[list[Content], Field(description="The entries of this page.")]
     total: Annotated[int, Field(description="Number of entries on all pages.", ge=0)]
     next: Annotated[str | None, Field(description="The value of `after` for the next page; null on the last page.")]
@@ -658,7 +658,7 @@ class ContentList(BaseModel):
 class TransferList(BaseModel):
     """Transfers to clients."""
 
-    model_config = ConfigDict(frozen=True, defer_build=True)
+    model_config = ConfigDict(frozen=True)
     transfers: Annotated[
         list[Transfer], Field(description="Running transfers, oldest first, then a few that ended recently.")
     ]
@@ -667,14 +667,14 @@ class TransferList(BaseModel):
 class SampleList(BaseModel):
     """Earlier values of `bytes.served` of the status."""
 
-    model_config = ConfigDict(frozen=True, defer_build=True)
+    model_config = ConfigDict(frozen=True)
     samples: Annotated[list[Sample], Field(description="Oldest first.")]
 
 
 class ImageList(BaseModel):
     """Bytes that upstream has sent, by image and file."""
 
-    model_config = ConfigDict(frozen=True, defer_build=True)
+    model_config = ConfigDict(frozen=True)
     members: Annotated[int, Field(description="Number of members in the sum, including this node.", ge=1)]
     images: Annotated[list[Image], Field(description="Newest first.")]
 
@@ -682,7 +682,7 @@ class ImageList(BaseModel):
 class TransfersEvent(BaseModel):
     """A transfer has started, ended or progressed."""
 
-    model_config = ConfigDict(frozen=True, defer_build=True)
+    model_config = ConfigDict(frozen=True)
     event: Annotated[Literal["transfers"], Field(description="The event's name.")]
     data: TransferList
 
@@ -690,7 +690,7 @@ class TransfersEvent(BaseModel):
 class ImagesEvent(BaseModel):
     """Upstream has sent more bytes."""
 
-    model_config = ConfigDict(frozen=True, defer_build=True)
+    model_config = ConfigDict(frozen=True)
     event: Annotated[Literal["images"], Field(description="The event's name.")]
     data: ImageList
 
@@ -698,7 +698,7 @@ class ImagesEvent(BaseModel):
 class PreheatRequest(BaseModel):
     """What to pre-pull, and onto which nodes."""
 
-    model_config = ConfigDict(extra="forbid", frozen=True, defer_build=True)
+    model_config = ConfigDict(extra="forbid", frozen=True)
     references: Annotated[
         list[str],
         Field(description="Images, URLs, and models such as `hf://owner/name`.", max_length=100, min_length=1),
@@ -722,7 +722,7 @@ class PreheatRequest(BaseModel):
 class Preheat(BaseModel):
     """A preheat and its progress."""
 
-    model_config = ConfigDict(frozen=True, defer_build=True)
+    model_config = ConfigDict(frozen=True)
     id: Annotated[str, Field(description="Its ID on the node that started it.")]
     references: Annotated[list[str], Field(description="The requested references; URLs without their query string.")]
     state: Annotated[
@@ -739,7 +739,7 @@ class Preheat(BaseModel):
 class Purge(BaseModel):
     """What was removed."""
 
-    model_config = ConfigDict(frozen=True, defer_build=True)
+    model_config = ConfigDict(frozen=True)
     target: Annotated[str, Field(description="What to remove; a URL without its query string.")]
     forgotten_bytes: Annotated[int, Field(description="Total of all nodes.", ge=0)]
     forgotten_contents: Annotated[int, Field(description="Total of all nodes.", ge=0)]
@@ -749,14 +749,14 @@ class Purge(BaseModel):
 class OciErrors(BaseModel):
     """An error under `/v2` (OCI distribution-spec, "Error Codes")."""
 
-    model_config = ConfigDict(frozen=True, defer_build=True)
+    model_config = ConfigDict(frozen=True)
     errors: Annotated[list[OciError], Field(description="A list with one error.", min_length=1)]
 
 
 class Report(BaseModel):
     """What keeps one node, or the nodes of the cluster, from sharing."""
 
-    model_config = ConfigDict(frozen=True, defer_build=True)
+    model_config = ConfigDict(frozen=True)
     nodes: Annotated[int, Field(description="How many nodes have reported.", ge=0)]
     findings: Annotated[
         list[Finding], Field(description="Failures first. Equal findings of several nodes are listed once.")
@@ -775,14 +775,14 @@ class Report(BaseModel):
 class MemberList(BaseModel):
     """The members of the cluster."""
 
-    model_config = ConfigDict(frozen=True, defer_build=True)
+    model_config = ConfigDict(frozen=True)
     members: Annotated[list[Member], Field(description="Sorted by name, including this node.")]
 
 
 class GoalList(BaseModel):
     """What the cluster keeps or prepares."""
 
-    model_config = ConfigDict(frozen=True, defer_build=True)
+    model_config = ConfigDict(frozen=True)
     goals: Annotated[list[GoalStatus], Field(description="One for each image, file or model.")]
     unanswered: Annotated[
         list[str], Field(description="Nodes that have goals but did not answer. They are not counted.")
@@ -796,7 +796,7 @@ class GoalList(BaseModel):
 class PullList(BaseModel):
     """The pulls of a node or of the cluster."""
 
-    model_config = ConfigDict(frozen=True, defer_build=True)
+    model_config = ConfigDict(frozen=True)
     pulls: Annotated[list[Pull], Field(description="Newest first.")]
     nodes: Annotated[int, Field(description="Number of nodes that answered, including this one.", ge=1)]
     missing: Annotated[list[MissingNodes], Field(description="Members whose pulls are unknown.")]
@@ -809,7 +809,7 @@ class PullList(BaseModel):
 class MembersEvent(BaseModel):
     """A member has joined, left or changed."""
 
-    model_config = ConfigDict(frozen=True, defer_build=True)
+    model_config = ConfigDict(frozen=True)
     event: Annotated[Literal["members"], Field(description="The event's name.")]
     data: MemberList
 
@@ -817,7 +817,7 @@ class MembersEvent(BaseModel):
 class Status(BaseModel):
     """The status of one node. Byte counts start at 0 when the node starts."""
 
-    model_config = ConfigDict(frozen=True, defer_build=True)
+    model_config = ConfigDict(frozen=True)
     node: Node
     cache: Cache
     containerd: ContainerdContent | None = None
@@ -845,7 +845,7 @@ class Status(BaseModel):
 class StatusEvent(BaseModel):
     """This node's status has changed."""
 
-    model_config = ConfigDict(frozen=True, defer_build=True)
+    model_config = ConfigDict(frozen=True)
     event: Annotated[Literal["status"], Field(description="The event's name.")]
     data: Status
 
@@ -853,7 +853,7 @@ class StatusEvent(BaseModel):
 class Event(RootModel[Union[StatusEvent, MembersEvent, TransfersEvent, ImagesEvent]]):
     """An event of `/api/v1/events`. Its name determines the type of its data."""
 
-    model_config = ConfigDict(frozen=True, defer_build=True)
+    model_config = ConfigDict(frozen=True)
     root: Annotated[
         StatusEvent | MembersEvent | TransfersEvent | ImagesEvent,
         Field(description="An event of `/api/v1/events`. Its name determines the type of its data."),
