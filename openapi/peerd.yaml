@@ -2460,7 +2460,7 @@ components:
       properties:
         http: { type: string, description: For clients on this node (`--http-addr`). }
         metrics: { type: [string, "null"], description: For metrics and probes (`--metrics-addr`). }
-        hub: { type: [string, "null"], description: For model hubs only (`--hub-addr`). }
+        hub: { type: [string, "null"], description: "For pods: model hubs, and the hosts of `--pod-hosts` (`--hub-addr`)." }
         peer: { type: [string, "null"], description: For other nodes (`--peer-addr`). }
         gossip: { type: [string, "null"], description: For replicating filters (`--gossip-addr`). }
     Cache:
@@ -2472,8 +2472,8 @@ components:
         quota_bytes: { type: integer, minimum: 0, description: Maximum disk space (`--cache-size`). }
         limit_bytes: { type: integer, minimum: 0, description: "Disk space that the cache may use now: `quota_bytes`, or less if its disk has less room." }
         min_free_bytes: { type: integer, minimum: 0, description: Disk space that the cache leaves free (`--cache-min-free`). }
-        dir: { type: string, description: "The cache's folder, as the node sees it (`--cache-dir`)." }
-        free_bytes: { type: integer, minimum: 0, description: Free space on the disk of that folder. }
+        dir: { type: string, description: "The cache's directory, as the node sees it (`--cache-dir`)." }
+        free_bytes: { type: integer, minimum: 0, description: Free space on the disk of that directory. }
         contents: { type: integer, minimum: 0, description: "Number of cached blobs, manifests and files, including incomplete ones." }
         chunks: { type: integer, minimum: 0, description: Number of cached chunks. }
     Bytes:

@@ -111,7 +111,9 @@ class Doors(BaseModel):
     model_config = ConfigDict(frozen=True)
     http: Annotated[str, Field(description="For clients on this node (`--http-addr`).")]
     metrics: Annotated[str | None, Field(description="For metrics and probes (`--metrics-addr`).")]
-    hub: Annotated[str | None, Field(description="For model hubs only (`--hub-addr`).")] = None
+    hub: Annotated[
+        str | None, Field(description="For pods: model hubs, and the hosts of `--pod-hosts` (`--hub-addr`).")
+    ] = None
     peer: Annotated[str | None, Field(description="For other nodes (`--peer-addr`).")]
     gossip: Annotated[str | None, Field(description="For replicating filters (`--gossip-addr`).")]
 
@@ -131,8 +133,8 @@ class Cache(BaseModel):
     min_free_bytes: Annotated[
         int | None, Field(description="Disk space that the cache leaves free (`--cache-min-free`).", ge=0)
     ] = None
-    dir: Annotated[str | None, Field(description="The cache's folder, as the node sees it (`--cache-dir`).")] = None
-    free_bytes: Annotated[int | None, Field(description="Free space on the disk of that folder.", ge=0)] = None
+    dir: Annotated[str | None, Field(description="The cache's directory, as the node sees it (`--cache-dir`).")] = None
+    free_bytes: Annotated[int | None, Field(description="Free space on the disk of that directory.", ge=0)] = None
     contents: Annotated[
         int, Field(description="Number of cached blobs, manifests and files, including incomplete ones.", ge=0)
     ]
