@@ -137,14 +137,15 @@ class Clients:
         )
 
     async def try_promise(self, promise: Promise) -> None:
-        machine, tag, got = promise.machine, promise.tag, {}
+        machine, version, got = promise.machine, promise.version, {}
+        tag = version.tag
         self._world.counts[kind_of(tag) + (" with a secret" if promise.rule == 7 else "")] += 1
         if seconds := self._world.ready.seconds_until_due(promise):
             await asyncio.sleep(seconds)
         for user in promise.users:
             for password in range(self._upstream.password if user == ROBOT else 0, -1, -1):
                 if is_image(tag):
-                    got[user] = await self._pull_without_upstream(Visit(self._world, machine, user), tag, password)
+                    got[user] = await self._pull_without_upstream(Visit(self._world, machine, user), version, password)
                 else:
                     got[user] = await self._download(machine, user, tag, password=password)
                 if set(got[user]) == {200}:
@@ -162,9 +163,12 @@ class Clients:
 
     # Requests
 
-    async def _pull_without_upstream(self, visit: Visit, tag: str, password: int) -> Statuses:
-        headers, digest = {"User-Agent": "containerd/2", "Cache-Control": "max-stale"}, visit.machine.pinned.get(tag)
-        path = f"/v2/{repository_of(tag)}/manifests/{digest}" if digest else _path(tag)
+    async def _pull_without_upstream(self, visit: Visit, ready: Version, password: int) -> Statuses:
+        headers, tag = {"User-Agent": "containerd/2", "Cache-Control": "max-stale"}, ready.tag
+        digest = visit.machine.pinned.get(tag)
+        # While the list has an invalid entry, the one without the digest remains too, and may be the one that is ready.
+        is_by_tag = digest is None or (visit.machine.has_typo and digest != ready.id)
+        path = _path(tag) if is_by_tag else ready.path(digest)
         sends = None
 
         async def get(path: str) -> Reply:

@@ -4,12 +4,13 @@ import math
 import time
 from collections.abc import Iterator
 from dataclasses import dataclass
+from itertools import zip_longest
 from typing import Any
 
 from tests.search.histories.machine import TTL_SECONDS, Machine
 from tests.search.histories.rules.limits import Limit, first_of
 from tests.search.histories.rules.violations import Violation, Visit
-from tests.search.histories.upstream import PAGE, ROBOT, Answered, Reply
+from tests.search.histories.upstream import PAGE, ROBOT, Answered, Reply, is_lasting
 from tests.search.histories.versions import Version
 
 Read = tuple[Machine, str | None, Version]
@@ -107,10 +108,18 @@ class Images:
                 self._note_grant(request, digest)
         elif user and reply.status:
             names = [one.id for one in self._upstream.pushed.get(f"{repository}:{request.reference}", ())]
-            for one in answers:
+            for one in self._without_renewed_tokens(answers):
                 is_about_it = one.repository == repository and one.reference in (request.reference, digest, *names)
                 if is_about_it and not (one.is_allowed or one.is_download):
                     self._note_refusal(request, one, image, digest)
+
+    def _without_renewed_tokens(self, answers: list[Answered]) -> Iterator[Answered]:
+        """After a 401 for a token that a node has fetched, it logs in again. If that works, nobody was refused."""
+        for one, following in zip_longest(answers, answers[1:]):
+            is_fetched = self._upstream.has_tokens and is_lasting(one.user)
+            is_repeated = following is not None and following.reference == one.reference and following.status != 401
+            if not (one.status == 401 and is_fetched and is_repeated):
+                yield one
 
     def _requested(self, request: Request, reply: Reply) -> tuple[Version, str]:
         pushed = self._upstream.pushed

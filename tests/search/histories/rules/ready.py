@@ -21,12 +21,15 @@ ANONYMOUS_SECONDS = 2.0
 
 @dataclass(frozen=True)
 class Promise:
-    """One of the `users` must get a tag at a node in an outage, unless there is a `limit`. None has no secret."""
+    """One of the `users` must get a version's tag at a node in an outage, unless there is a `limit`.
+
+    The user None has no secret.
+    """
 
     rule: int
     machine: Machine
     users: tuple[str | None, ...]
-    tag: str
+    version: Version
     limit: Limit | None
 
 
@@ -115,29 +118,28 @@ class Ready:
     # For whom
 
     def promises(self, machine: Machine, version: Version) -> list[Promise]:
-        tag, limit = version.tag, self._limit_of_place(machine, version)
+        limit = self._limit_of_place(machine, version)
         if version.repository not in self._upstream.once_private:
             is_narrow = any(one.ready().get(version) == "nodes" for one in self._machines)
-            return [
-                Promise(4, machine, (None,), tag, limit or (self._limit_of_knowledge(version) if is_narrow else None))
-            ]
+            limit = limit or (self._limit_of_knowledge(version) if is_narrow else None)
+            return [Promise(4, machine, (None,), version, limit)]
         if self._is_said_to_be_for_all(machine, version) or self._must_be_for_all(machine, version):
-            return [Promise(4, machine, (None,), tag, limit or self._limit_of_node(machine, version))]
+            return [Promise(4, machine, (None,), version, limit or self._limit_of_node(machine, version))]
         promises = [
-            Promise(7, machine, (user,), tag, limit or self._limit_of_user(machine, user, version))
+            Promise(7, machine, (user,), version, limit or self._limit_of_user(machine, user, version))
             for user in self._world.holders.accepted(machine, version)
-            if not is_image(tag) or self._can_present(user)
+            if not is_image(version.tag) or self._can_present(user)
         ]
         if not promises:
             users = self._ever_accepted(version)
             promises.append(
-                Promise(4, machine, (None, *users), tag, limit or self._limit_of_any(machine, users, version))
+                Promise(4, machine, (None, *users), version, limit or self._limit_of_any(machine, users, version))
             )
         return promises
 
     def seconds_until_due(self, promise: Promise) -> float:
         """Until a node asks upstream again, and so meets the outage. With any credential, it does so at once."""
-        machine, tag = promise.machine, promise.tag
+        machine, tag = promise.machine, promise.version.tag
         if promise.users != (None,) or machine.has_credential or not is_image(tag):
             return 0.0
         answers = self._upstream.answers_to(None, repository_of(tag), since=machine.answers_before)
