@@ -102,7 +102,9 @@ class Copies:
         return self._open(audience)
 
     async def secure_file(self, location: FileAtUrl) -> Open | Closed:
-        """As `secure_copy`, for a URL that the gate has just admitted."""
+        """As `secure_copy`, for a URL that the gate has just admitted. It may have repeated an earlier decision."""
+        if self.is_file_closed(location):
+            return Closed("upstream has refused an anonymous request for it")
         subject, _ = self._requests.blob(location) if location.digest else self._requests.file(location)
         if subject.client == ANONYMOUS:
             return self._open(Audience.EVERYBODY)
@@ -177,6 +179,17 @@ class Copies:
         """Whether an image is private, and upstream has refused this node's credential for its repository."""
         key = ContentKey(str(image.reference))
         return self._policy.guards_digests and self._ledger.is_node_refused(key, scope_of(image))
+
+    def is_closed(self, scope: Name) -> bool:
+        """Whether this node knows that upstream has refused the last anonymous request for a model or a file."""
+        return self._ledger.record(scope).is_refused
+
+    def is_file_closed(self, location: FileAtUrl) -> bool:
+        """The same for a URL. One with a signature needs no anonymous access, and one with a digest stays public."""
+        if location.digest:
+            return False
+        subject, _ = self._requests.file(location)
+        return subject.client == ANONYMOUS and self.is_closed(subject.scope)
 
     def may_be_public(self, image: ManifestInRegistry, parts: Iterable[Digest]) -> bool:
         """Whether an image is public, but a part is not known to be. The anonymous request for it may have failed."""

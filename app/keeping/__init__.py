@@ -42,8 +42,9 @@ Without `copies`, all nodes that match the selector. Otherwise the first of them
 One attempt
 -----------
 
-A node makes an attempt for each goal every `--keep-interval`, a minute, and at once if a ready goal has lost something.
-A failed one is repeated after 2 s, and then less and less often. First it asks upstream. The `rules.Answer` is one of:
+A node makes an attempt for each goal every `--keep-interval`, a minute, and at once if a ready goal has lost something,
+or the identity for which its copy was made is refused. A failed one is repeated after 2 s, and then less and less
+often. First it asks upstream. The `rules.Answer` is one of:
 
     Named         upstream names a version. That is the one to keep.
     Unreachable   an outage. The newest version that any holder has is the one to keep; a model stays as it is.

@@ -48,7 +48,7 @@ class Progress:
         unsuitable: an image that cannot be unpacked here, and why.
         is_hashed: whether this process has hashed the kept content.
         is_checked: whether it has also found that it has all that a pull needs.
-        was_refused: whether the last check found the content usable, despite a refusal of this node's credential.
+        was_refused: whether the last check found the content usable, despite a refusal of its identity.
         checks: how often upstream has named the version that this node has.
         failures: the number of failed attempts in a row.
         due_at: the time of the next attempt, on the clock of the event loop.

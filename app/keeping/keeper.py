@@ -45,7 +45,7 @@ class Keeper:
         kept: decides the goals. Its facts tell other nodes how far they are.
         fetch: brings the current version of a kept goal into the cache.
         unpacker: for goals that ask for it.
-        is_refused: whether upstream's last answer to this node's credential closes a goal.
+        is_refused: whether upstream's last answer to the identity of a copy closes its goal.
         interval_seconds: between two checks of a kept goal at upstream.
         rng: spreads the checks of all nodes over time.
     """

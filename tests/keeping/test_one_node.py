@@ -19,7 +19,7 @@ from tests.support.disks import memory_disk
 from tests.support.hub import Hub, running_hub
 from tests.support.made import content
 from tests.support.nodes import AtLeast, Node, running_alone
-from tests.support.origin import Origin, file
+from tests.support.origin import Origin, always, file
 
 pytestmark = pytest.mark.system
 
@@ -142,6 +142,25 @@ def test_gated_model_uses_the_token_of_the_node_only_to_keep_it(node: Node, conf
     assert node.ask("/hf/org/gated/resolve/main/model.bin").status in (401, 403)
     assert node.ask("/hf/org/gated/resolve/main/model.bin", headers={"Authorization": "Bearer of-node"}).body == weights
     assert hub.copies(weights) == pytest.approx(1, abs=0.001)
+
+
+def test_public_model_and_file_fail_when_a_client_is_refused_and_not_only_at_the_next_check(
+    tmp_path: Path, hub: Hub, origin: Origin
+) -> None:
+    repository, url = hub.repository("org/closing"), f"{origin.url}/closing"
+    repository.push({"model.bin": content("closing", MIB)})
+    origin.at("/closing", file(b"public", ETag='"1"'))
+    options = ("--keep-interval", "1h", "--tag-ttl", "0s", "--consent-ttl", "0s", "--hub", f"hf={hub.url}")
+    listed = write_list(tmp_path / "peerd.yaml", ["hf://org/closing", url])
+    with running_alone(tmp_path, *listed, *options, *STORAGE_OF_HUB) as node:
+        wait(node, "hf://org/closing", url)
+        repository.tokens, repository.is_private = frozenset({"secret"}), True
+        origin.at("/closing", always(b"HTTP/1.1 403 Forbidden\r\nContent-Length: 0\r\n\r\n"))
+
+        assert node.ask("/hf/org/closing/resolve/main/model.bin").status == 401
+        assert node.ask(f"/blobs/{url}").status == 403
+
+        assert [goal["ready_nodes"] for goal in goals(node).values()] == [0, 0]
 
 
 def test_reasons_are_named(node: Node, config: Path, images: GatedRegistry) -> None:

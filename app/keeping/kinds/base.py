@@ -127,7 +127,7 @@ class KeptContent(ABC):
         self._holdings.describe(self.goal.id, self.goal.subject, stored_names(names))
 
     def is_refused(self) -> bool:
-        """Whether upstream has refused this node's credential for the copy. A client's request can show that."""
+        """Whether upstream has refused the identity for which the copy was made. A client's request can show that."""
         return False
 
     async def needs_consent(self, held: Holding) -> bool:

@@ -39,8 +39,14 @@ class KeptFile(KeptContent):
         """A URL cannot name a version, so the job gets the current one."""
         return self._job(self._file, via)
 
+    def is_refused(self) -> bool:
+        """See `KeptContent`."""
+        return self._tools.copies.is_file_closed(self._location())
+
     async def secure(self, held: Holding, answer: Answer, *, is_new: bool) -> Open | Closed:
         """See `KeptContent`."""
+        return await self._tools.copies.secure_file(self._location())
+
+    def _location(self) -> FileAtUrl:
         url = self._file.url
-        digest = digest_in_url(url, registry_hosts=self._tools.access.registry_hosts)
-        return await self._tools.copies.secure_file(FileAtUrl(url, digest))
+        return FileAtUrl(url, digest_in_url(url, registry_hosts=self._tools.access.registry_hosts))

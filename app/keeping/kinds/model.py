@@ -68,6 +68,13 @@ class KeptModel(KeptContent):
         """The job resolves the branch itself, because it must keep that name too."""
         return self._job(self._model, via, await self._token())
 
+    def is_refused(self) -> bool:
+        """See `KeptContent`."""
+        if (held := self.held) is None or self._model.hub not in self._tools.puller.hubs or not self._is_public(held):
+            return False
+        hub, tree = self._place()
+        return self._tools.copies.is_closed(repository_scope(hub.source.url, tree))
+
     async def needs_consent(self, held: Holding) -> bool:
         """See `KeptContent`."""
         if not held.is_private or (token := await self._token()) is None:
@@ -93,9 +100,11 @@ class KeptModel(KeptContent):
     async def _is_closed(self, held: Holding, *, asks_nodes: bool) -> bool:
         """Whether a holding is the public copy of a model that has been gated or made private since."""
         hub, tree = self._place()
-        if held.is_private or hub.memory.public_listing_name(tree.at(held.version)).identity not in held.names:
-            return False
-        return await hub.is_closed(tree, asks_nodes=asks_nodes)
+        return self._is_public(held) and await hub.is_closed(tree, asks_nodes=asks_nodes)
+
+    def _is_public(self, held: Holding) -> bool:
+        hub, tree = self._place()
+        return not held.is_private and hub.memory.public_listing_name(tree.at(held.version)).identity in held.names
 
     def _place(self) -> tuple[Hub, Target]:
         """Its hub, and its list of files there. Raises ContentUnknown."""

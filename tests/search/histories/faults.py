@@ -131,7 +131,7 @@ FAULTS = {
     "closed-model-is-ready": _fault(
         4,
         {"list", "org/model", "502", "pull"},
-        ("keeping/kinds/model.py", "if held.is_private or hub", "if True or hub"),
+        ("keeping/kinds/model.py", "return not held.is_private and hub", "return False and hub"),
     ),
     "only-holders-name-a-tag": _fault(
         5,
