@@ -224,7 +224,9 @@ class Report(BaseModel):
         A host that is not trusted can consent to any digest, so its consent counts only for what came from it.
         """
         content = self.content
-        if self.is_in_repository or content.is_public or content.is_copied_in(scope) or content.is_opened_in(scope):
+        if self.is_in_repository or self.is_in_kept_scope:
+            return True
+        if content.is_public or content.is_copied_in(scope) or content.is_opened_in(scope):
             return True
         has_consent = any(map(content.grants_to, (grantee_in(scope), *self.scope.grants)))
         return has_consent and (is_trusted or self.is_from_host)

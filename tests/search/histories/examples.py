@@ -109,6 +109,13 @@ EXAMPLES = {
     "logins-fail-after-a-deletion": _history(
         _listed(CLOSED), _step("delete", CLOSED, then=5), _step("outage", LOGINS_FAIL, then=18), NO_OUTAGE
     ),
+    "entry-gets-its-digest-while-logins-fail": _history(
+        _listed(CLOSED),
+        _step("outage", LOGINS_FAIL, then=9),
+        _step("delete", CLOSED),
+        _step("pin", CLOSED, then=4),
+        NO_OUTAGE,
+    ),
     "holder-is-refused-between-two-checks": _history(
         _listed(CLOSED, "x", None),
         _step("outage", LOGINS_FAIL),
