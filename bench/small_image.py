@@ -1,6 +1,6 @@
 """Compares the pull of a small image through peerd with one from the registry, where each wait shows.
 
-    python -m bench.small_image [--rounds 7] [--against OTHER]
+    python -m bench.small_image [--rounds 21] [--against OTHER]
 
 containerd 2 pulls and unpacks ten layers of 5 MiB, as for a kubelet, over links of 1 Gbit/s. Each measurement has new
 machines, so their nodes have no open connections, as after a minute without pulls. `--against` measures another version
@@ -51,7 +51,7 @@ class Seconds:
 def main() -> int:
     """Measure and print the table; returns 1 if the goal is missed."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--rounds", type=int, default=7, help="the result is the median")
+    parser.add_argument("--rounds", type=int, default=21, help="the result is the median")
     parser.add_argument("--against", type=program_of, help="a release, or the program of another version")
     arguments = parser.parse_args()
     image = image_of([random_layer(f"bench/{number}", LAYER_BYTES) for number in range(LAYERS)], label="bench")
