@@ -28,7 +28,7 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--link", type=int, default=1000, help="Mbit/s of each host in each direction; 0 is no limit")
     parser.add_argument("--nodes", type=int, default=3)
-    parser.add_argument("--rounds", type=int, default=3, help="updates of each kind; the result is the median")
+    parser.add_argument("--rounds", type=int, default=7, help="updates of each kind; the result is the median")
     parser.add_argument("--size", type=int, default=512, help="image size in MiB")
     arguments = parser.parse_args()
     size = arguments.size * MIB // LAYERS
