@@ -1,7 +1,7 @@
 """Measures flash crowds of many real nodes, up to sizes at which they are short of CPU time.
 
 Such a crowd may be slower than its links allow, but must not flood the registry. The set-up is that of `flashcrowd`.
-The crowd without limits has five rounds, of which the one with the median CPU time counts; the others have one.
+Of several rounds, the one with the median time counts, or without limits the one with the median CPU time.
 `--against OTHER` measures another version in turn with this one. Exits with 1 if a crowd misses its goals.
 
 In the crowd `cells`, the nodes form two levels of cells, as a thousand would. With `--half FILE`, every other node runs
@@ -48,7 +48,7 @@ CASES = {
     "fast": Case(4, None, None, 512, layers=2, rounds=5),
     "4": Case(4, 16, 40, 64),
     "12": Case(12, 16, 40, 64),
-    "24": Case(24, 16, 40, 64),
+    "24": Case(24, 16, 40, 64, rounds=3),
     "one-holder": Case(8, 40, 80, 48, multiple_max=2.2, copies_max=0.05, holders=1),
     "three-holders": Case(8, 40, 80, 48, copies_max=0.05, holders=3),
     "cells": Case(24, 16, 40, 64, multiple_max=3.0, copies_max=1.1, has_cells=True),
@@ -93,7 +93,7 @@ def main() -> int:
 
 
 def medians(case: Case, programs: Sequence[Path | None], half: Path | None) -> list[Crowd | None]:
-    """Measure the programs in turn. Returns each one's round with the median CPU time, or None if a round failed."""
+    """Measure the programs in turn. Returns each one's median round, or None if a round failed."""
     results: list[list[Crowd]] = [[] for _ in programs]
     for _ in range(case.rounds):
         for program, rounds in zip(programs, results, strict=True):
@@ -103,7 +103,7 @@ def medians(case: Case, programs: Sequence[Path | None], half: Path | None) -> l
                 print(name, *row(case, rounds[-1]), sep="  ", flush=True)
             except RuntimeError as error:
                 print(name, error, flush=True)
-    ordered = (sorted(rounds, key=lambda one: one.cpu_seconds) for rounds in results)
+    ordered = (sorted(rounds, key=lambda one: one.slowest if case.link else one.cpu_seconds) for rounds in results)
     return [rounds[case.rounds // 2] if len(rounds) == case.rounds else None for rounds in ordered]
 
 
