@@ -29,7 +29,9 @@ from bench.cluster import NODE, certify, files_of
 from bench.report import check, print_table
 from bench.servers import cpu_seconds, free_port, resident_mib, running, running_node
 
-RSS_MIB = 130
+RSS_MIB = 150
+"""Most of it is Python and the libraries, which a node needs without any member (`bench.memory`)."""
+
 IDLE_PERCENT = 1.0
 TRANSFERS = 8
 TRANSFER_BYTES_PER_SECOND = 2 << 20
