@@ -149,7 +149,7 @@ def test_commands_from_install_to_uninstall(cluster: Cluster, tmp_path: Path) ->
     release = cluster.api.get(RELEASE)
     assert release is not None
     (container,) = release["spec"]["template"]["spec"]["containers"]
-    assert container["image"] == "registry.example/peerd:0.5.0"
+    assert container["image"] == "registry.example/peerd:0.6.0"
     assert cluster.debug_images == dict.fromkeys(cluster.hosts, container["image"]), "nodes have pulled it before"
     assert mirrored_registries(cluster) == [hosts] * 2, "previous values are kept"
     programs = dict(cluster.programs)
