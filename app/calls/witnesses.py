@@ -32,7 +32,7 @@ from peerd_gossip import Member
 log = logging.getLogger(__name__)
 
 KEEPING_ASKED_MAX = 2
-"""How many holders of each entry are asked in addition, if they have the content."""
+"""How many nodes of each group of holders are asked in addition, if they have the content."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -16,6 +16,7 @@ from app.consent.formats import Line, Note, grantee_in
 from app.consent.list_files import now_ms
 from app.consent.records import Records
 from app.consent.subject import Kept
+from app.content.key import ContentKey
 from app.content.names import Name
 
 HOLDERS_ASKED_MAX = 3
@@ -95,10 +96,9 @@ class Holders:
         """See `Kept.holders`."""
         return self._kept.holders(scope)
 
-    def by_entry(self, scope: Name) -> Sequence[Collection[str]]:
-        """The holders of each entry, and then those of the whole scope, who may keep a replaced version."""
-        groups = (*self._kept.holders_of_entries(scope), frozenset(self.names(scope)))
-        return [group for group in groups if group]
+    def keepers(self, key: ContentKey, scope: Name) -> Sequence[Collection[str]]:
+        """See `Kept.keepers`."""
+        return self._kept.keepers(key, scope)
 
     def is_holder(self, scope: Name) -> bool:
         """Whether this node is one."""

@@ -67,7 +67,7 @@ class Ledger:
         """What this node and those that have the content know about it."""
         others: Sequence[Report] = ()
         if self._witnesses is not None:
-            holders = self.holders.by_entry(scope) if thorough else ()
+            holders = self.holders.keepers(key, scope) if thorough else ()
             others = await self._witnesses.reports(key, scope, host, thorough=thorough, holders=holders)
         return reduce(Report.__or__, others, self._records.report(key, scope, host))
 

@@ -171,8 +171,11 @@ class Kept(Protocol):
     def holders(self, scope: Name) -> Sequence[str]:
         """The live nodes that keep content of a listed scope and its access list, in the same order on all nodes."""
 
-    def holders_of_entries(self, scope: Name) -> Sequence[Collection[str]]:
-        """For each entry in a scope, the live nodes that have a complete copy."""
+    def keepers(self, key: ContentKey, scope: Name) -> Sequence[Collection[str]]:
+        """Groups of live nodes that may keep some content as a part of a scope. Ask some of each to find one.
+
+        These are the nodes that say so, the holders of each entry, and all `holders`, who may keep a replaced version.
+        """
 
     def keeps(self, key: ContentKey, scope: Name) -> bool:
         """Whether this node keeps some content as a part of a scope."""

@@ -37,6 +37,7 @@ class Statement(StrEnum):
     IRREPLACEABLE = "cannot get from upstream the goal"
     DELETED = "keeps the deleted digest"
     ACCESS = "holds the access to"
+    PART = "keeps the digest"
 
     def about(self, *subject: str) -> str:
         """The statement about an ID or a scope, about a goal in one version, or about a digest in a repository."""

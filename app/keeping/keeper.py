@@ -11,6 +11,7 @@ from app.concurrency.tasks import Tasks
 from app.consent.repositories import scope_of
 from app.content.digest import Digest
 from app.content.manifest_document import Platform
+from app.content.names import Name
 from app.content.reference import ImageReference
 from app.errors import NotCached, PeerdError
 from app.keeping.formats import Statement
@@ -189,9 +190,16 @@ class Keeper:
             is_whole = identity in self._progress and self._progress[identity].state == "ready"  # By `_reconcile`.
             if (held := (self._holdings.get if is_whole else self._holdings.whole)(identity)) is not None:
                 yield from (Statement.HOLDS.about(identity, *what) for what in ((), (held.version,), (held.content,)))
-        yield from (Statement.ACCESS.about(scope.identity) for scope in self._kept.held_scopes())
+        for scope in self._kept.held_scopes():
+            yield from self._statements_of_access(scope)
         for progress in self._progress.values():
             yield from self._statements_of_trouble(progress)
+
+    def _statements_of_access(self, scope: Name) -> Iterable[str]:
+        yield Statement.ACCESS.about(scope.identity)
+        if self._kept.images_of(scope):
+            for held in self._kept.held_in(scope):
+                yield from (Statement.PART.about(part, scope.identity) for part in held.parts)
 
     def _statements_of_trouble(self, progress: Progress) -> Iterable[str]:
         goal = progress.goal

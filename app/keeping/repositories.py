@@ -61,9 +61,17 @@ class KeptRepositories:
             return ()
         return ranked(scope.identity, self._list.facts.nodes(Statement.ACCESS.about(scope.identity)))
 
-    def holders_of_entries(self, scope: Name) -> Sequence[Collection[str]]:
-        """See `Kept`."""
-        return [self._list.holders(goal) for goal in self._list.goals_in(scope)]
+    def keepers(self, key: ContentKey, scope: Name) -> Sequence[Collection[str]]:
+        """See `Kept`.
+
+        A holder of another platform or version may have the bytes too, from a download for others, and know nothing
+        about them. So those that name the digest come first. Nodes name none for models and files, nor up to 0.5.0.
+        """
+        if not (holders := self.holders(scope)):
+            return ()
+        naming = self._list.facts.nodes(Statement.PART.about(key.text, scope.identity))
+        of_entries = map(self._list.holders, self._list.goals_in(scope))
+        return [group for group in (naming, *of_entries, frozenset(holders)) if group]
 
     def keeps(self, key: ContentKey, scope: Name) -> bool:
         """Whether this node keeps some content as a part of a repository."""

@@ -111,7 +111,7 @@ class Listed(Kept):
     def holders(self, scope: Name) -> list[str]:
         return (self.all_holders() or []) if scope == SCOPE else []
 
-    def holders_of_entries(self, scope: Name) -> list[list[str]]:
+    def keepers(self, key: ContentKey, scope: Name) -> list[list[str]]:
         return [self.holders(scope)]
 
     def keeps(self, key: ContentKey, scope: Name) -> bool:

@@ -60,6 +60,7 @@ def test_statements() -> None:
         "IRREPLACEABLE": "cannot get from upstream the goal",
         "DELETED": "keeps the deleted digest",
         "ACCESS": "holds the access to",
+        "PART": "keeps the digest",
     }
 
 
@@ -71,6 +72,7 @@ async def test_facts_about_a_held_image_that_upstream_has_deleted() -> None:
     facts = PublishedFacts()
     holdings = Holdings(Mock(), {GOAL.id: Holding(DIGEST, 0.0, {DIGEST: 1}, is_deleted=True)})
     kept = Mock(goals={GOAL.id: GOAL}, holdings=holdings, facts=facts, held_scopes=lambda: [Name("scope")])
+    kept.held_in.return_value = holdings.values()
     keeper = Keeper(kept, fetch, Mock(), is_refused=lambda _: False, interval_seconds=60, rng=random.Random(1))
     with pytest.raises(TimeoutError):
         await asyncio.wait_for(keeper.run(), 5)
@@ -83,6 +85,7 @@ async def test_facts_about_a_held_image_that_upstream_has_deleted() -> None:
         f"holds the goal {GOAL_ID} 9f447b1b473d359884f2b8541a1ad0b7",
         f"holds the goal {GOAL_ID} {DIGEST}",
         f"keeps the deleted digest {DIGEST} 2cc419eaa5e675d379d98992d1d50e5b96915f23297d8bd5d6d6d94bc76fc99a",
+        f"keeps the digest {DIGEST} scope",
         "names its platform",
         "names its platform linux/arm64",
         "names the versions that it holds",

@@ -70,6 +70,13 @@ EXAMPLES = {
         _step("pull", "b", "alice", MODEL, then=6),
         _step("replace", "b", then=6),
     ),
+    "holder-of-another-platform-has-relayed-a-part": _history(
+        _step("push", CLOSED_INDEX),
+        _listed(CLOSED_INDEX, EACH_POOL),
+        pools="yxx",
+        has_two_platforms=True,
+        asks_few=True,
+    ),
     "registry-sends-a-page": _history(_listed(CLOSED, "x"), _step("outage", PAGE, then=8), pools="xy", has_pages=True),
     "hub-sends-a-page": _history(_listed(MODEL, "x"), pools="xy", has_pages=True),
     "edit-beside-an-empty-pool": _history(
