@@ -181,7 +181,7 @@ class Kept(Protocol):
         """Whether this node keeps some content as a part of a scope."""
 
     async def gets_page(self, scope: Name) -> bool | None:
-        """Whether upstream now answers this holder's own credential with a page; None if it has none."""
+        """Whether upstream now answers this node's credential with a page; None without one, or without a goal."""
 
     def is_deleted(self, key: ContentKey, scope: Name) -> bool:
         """Whether this is part of an image in a repository, and a holder has found that image deleted."""

@@ -79,8 +79,8 @@ class KeptRepositories:
 
     async def gets_page(self, scope: Name) -> bool | None:
         """See `Kept`."""
-        held = (goal for goal in self._list.goals_in(scope) if self._list.holdings.get(goal.id) is not None)
-        return None if (goal := next(held, None)) is None else await self._gets_page(goal)
+        own = (goal for goal in self._list.goals_in(scope) if goal.id in self._list.goals)
+        return None if (goal := next(own, None)) is None else await self._gets_page(goal)
 
     async def resolution(self, tag: Name) -> Resolution | None:
         """See `Kept`."""

@@ -78,6 +78,12 @@ EXAMPLES = {
         asks_few=True,
     ),
     "registry-sends-a-page": _history(_listed(CLOSED, "x"), _step("outage", PAGE, then=8), pools="xy", has_pages=True),
+    "image-is-listed-during-a-page": _history(
+        _step("pull", "c", "bob", CLOSED_INDEX, then=2),
+        _step("outage", PAGE, then=2),
+        _listed(CLOSED_INDEX),
+        pools="yxy",
+    ),
     "hub-sends-a-page": _history(_listed(MODEL, "x"), pools="xy", has_pages=True),
     "edit-beside-an-empty-pool": _history(
         _listed(CLOSED, None, None), _listed(CLOSED_INDEX, "z", None), _step("edit", CLOSED, OTHER, then=6), pools="xy"
