@@ -10,6 +10,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
+from app.fetching import lengths
 from tests.conftest import Cluster
 from tests.support import made
 from tests.support.nodes import Node, wait_until_agreed
@@ -18,8 +19,14 @@ from tests.support.registry import Registry
 pytestmark = pytest.mark.system
 
 MIB = 1 << 20
-SIZE_BYTES = 64 * MIB + 12_345
-PART_BYTES = 4 * MIB
+SIZE_BYTES = 62 * MIB + 12_345
+PART_BYTES = lengths.alone(SIZE_BYTES, MIB, may_expire=False) * MIB
+"""A part is as long as a run, so that the count of bytes does not depend on the speed of the runs.
+
+A client that begins within a slow run does not wait for it, and upstream then sends the rest of that run twice.
+`tests/fetching/test_runs.py` has such clients.
+"""
+
 CONCURRENT_READS = 8
 
 

@@ -70,6 +70,35 @@ async def test_whole_file_is_fetched_once_with_few_requests(tmp_path: Path) -> N
     assert len(upstream.fetched) == RUNS
 
 
+async def test_clients_that_begin_within_a_run_and_leave_early_cause_no_second_copy(tmp_path: Path) -> None:
+    """Like containerd 2.x, each requests all the rest of the file, and reads only its own part."""
+    part_bytes = 10 * CHUNK
+    starts = range(0, len(DATA), part_bytes)
+    upstream = FakeSource(DATA, gate=asyncio.Event())
+
+    async def read_part(start: int) -> bytes:
+        got = b""
+        with core.reader.reading(content, entry) as reading:
+            async with aclosing(reading.slices(ByteRange(start, len(DATA)))) as slices:
+                async for one in slices:
+                    got += one.read()
+                    if len(got) >= part_bytes:
+                        break
+        return got[:part_bytes]
+
+    async with running_core(tmp_path, [InRuns(upstream)], quota=10_000 * CHUNK) as core:
+        content, entry = core.content(DATA, digest=Digest.of(DATA))
+        first = asyncio.create_task(read_part(starts[0]))
+        await until(lambda: upstream.fetched)
+        later = asyncio.gather(*map(read_part, starts[1:]))
+        await until(lambda: len(core.flights.cursors.of(entry)) == len(starts))
+        upstream.gate.set()
+        parts = [await first, *await later]
+        await core.assert_nothing_is_left_behind()
+    assert b"".join(parts) == DATA
+    assert sum(len(span) for _, span in upstream.fetched) == len(DATA)
+
+
 async def test_all_requests_for_a_signed_url_are_sent_at_the_start(tmp_path: Path) -> None:
     upstream = FakeSource(DATA, gate=asyncio.Event())
     async with running_core(tmp_path, [InRuns(upstream)]) as core:
