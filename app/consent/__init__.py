@@ -45,7 +45,8 @@ What an answer does
     another 4xx                 is refused for this content                    gets that status
     a login or maintenance      is refused for this content, unless holders    rule 2 applies
     page, with status 200       get a page too, or a second request gets kept
-                                content. Then rule 2 applies
+                                content. Then rule 2 applies. If no holder
+                                can ask, only their own credential is spared
     429, 5xx, nothing in time   loses nothing, and rule 2 applies              rule 2 applies
 
 - A public blob or manifest stays public for those who know its digest. A public file or model does not, once this node

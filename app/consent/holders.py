@@ -15,6 +15,7 @@ from app.consent.access_list import UNDATED, AccessList
 from app.consent.formats import Line, Note, grantee_in
 from app.consent.list_files import now_ms
 from app.consent.records import Records
+from app.consent.rule import Identity
 from app.consent.subject import Kept
 from app.content.key import ContentKey
 from app.content.names import Name
@@ -285,14 +286,17 @@ class Holders:
     # Telling a maintenance page from a login page
 
     async def all_get_page(self, scope: Name) -> bool | None:
-        """Whether upstream now sends the holders' own credential a page in place of content; None if none can tell.
-
-        This node counts as soon as it has a goal in the scope, so that its first attempt does not cost it its access.
-        """
-        others = [self._calls.gets_page(name, scope) for name in self._first_others(self.names(scope))]
-        found = [one for one in await asyncio.gather(*others, self.gets_page(scope)) if one is not None]
+        """Whether upstream now sends the holders' own credential a page in place of content; None if none can tell."""
+        checks = [self._calls.gets_page(name, scope) for name in self._first_others(self.names(scope))]
+        if self.is_holder(scope):
+            checks.append(self.gets_page(scope))
+        found = [one for one in await asyncio.gather(*checks) if one is not None]
         return all(found) if found else None
 
     async def gets_page(self, scope: Name) -> bool | None:
         """The other side of `HolderCalls.gets_page`."""
         return await self._checking.ask(scope, partial(self._kept.gets_page, scope))
+
+    async def keeps_with(self, scope: Name, identity: Identity) -> bool:
+        """See `Kept.keeps_with`."""
+        return await self._kept.keeps_with(scope, identity)

@@ -103,9 +103,12 @@ class Ledger:
         """Whether holders get a page too, so that the one which a credential has got does not refuse it."""
         if (found := await self.holders.all_get_page(subject.repository)) is not None:
             return found
+        # If it is their own credential, this page is the answer that they have not got in time. That includes a node
+        # which is still fetching its copy, or its first attempt would cost it its access.
+        if await self.holders.keeps_with(subject.repository, identity):
+            return True
         if not identity.is_lasting:
             return False
-        # If it is their own password, this page is the answer that they have not got in time.
         grantees = await self._names.of(subject, identity, is_accepted=True)
         return grantees.presented in (await self.holders.consult(subject.scope)).grantees(Note.HOLDER)
 

@@ -181,7 +181,10 @@ class Kept(Protocol):
         """Whether this node keeps some content as a part of a scope."""
 
     async def gets_page(self, scope: Name) -> bool | None:
-        """Whether upstream now answers this node's credential with a page; None without one, or without a goal."""
+        """Whether upstream now answers this holder's own credential with a page; None if it has none."""
+
+    async def keeps_with(self, scope: Name, identity: Identity) -> bool:
+        """Whether this node has a goal in a scope, and fetches it with this credential. It may have no copy yet."""
 
     def is_deleted(self, key: ContentKey, scope: Name) -> bool:
         """Whether this is part of an image in a repository, and a holder has found that image deleted."""

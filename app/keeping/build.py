@@ -14,7 +14,7 @@ from app.keeping.fetcher import Fetcher
 from app.keeping.goal import Goal
 from app.keeping.holdings import Holdings
 from app.keeping.keeper import Keeper
-from app.keeping.kinds import Tools, content_of
+from app.keeping.kinds import KeptContent, Tools, content_of
 from app.keeping.listing.following import ReadLabels, follow_file, follow_labels
 from app.keeping.listing.kept_list import KeptList
 from app.keeping.overview import Overview
@@ -51,7 +51,7 @@ class Keeping:
         )
         self._versions = KeptVersions(kept, others, upstream, core.manifests)
         self._tools: Tools | None = None
-        self.repositories = KeptRepositories(self._versions, self._gets_page)
+        self.repositories = KeptRepositories(self._versions, self._content_of)
         holdings.follow_names(core.resolver.set_kept)
         self.routes: list[Route] = []
 
@@ -103,5 +103,5 @@ class Keeping:
         self.routes.append(GOALS.served_by(overview.answer))
         return overview
 
-    async def _gets_page(self, goal: Goal) -> bool | None:
-        return None if self._tools is None else await content_of(goal, self._tools).gets_page()
+    def _content_of(self, goal: Goal) -> KeptContent | None:
+        return None if self._tools is None else content_of(goal, self._tools)

@@ -1,8 +1,9 @@
 """Tells `app.consent` which repositories are kept, and on which nodes. A URL counts as a repository."""
 
-from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 
 from app.consent.repositories import scope_of
+from app.consent.rule import Identity
 from app.content.digest import Digest
 from app.content.key import ContentKey
 from app.content.location import BlobInRegistry, ManifestInRegistry
@@ -14,6 +15,7 @@ from app.hub.formats import repository_scope
 from app.hub.target import parse_target
 from app.keeping.formats import Statement, ranked
 from app.keeping.goal import Goal
+from app.keeping.kinds import KeptContent
 from app.keeping.rules import version_to_keep
 from app.keeping.versions import KeptVersions
 
@@ -39,13 +41,13 @@ class KeptRepositories:
 
     Args:
         versions: of this node and others.
-        gets_page: `KeptContent.gets_page` of a goal.
+        content_of: a goal; None until the node has started to keep content.
     """
 
-    def __init__(self, versions: KeptVersions, gets_page: Callable[[Goal], Awaitable[bool | None]]) -> None:
+    def __init__(self, versions: KeptVersions, content_of: Callable[[Goal], KeptContent | None]) -> None:
         self._versions = versions
         self._list = versions.list
-        self._gets_page = gets_page
+        self._content_of = content_of
 
     def is_list_complete(self) -> bool:
         """Whether a repository that `scopes` lacks is really not listed."""
@@ -79,8 +81,18 @@ class KeptRepositories:
 
     async def gets_page(self, scope: Name) -> bool | None:
         """See `Kept`."""
-        own = (goal for goal in self._list.goals_in(scope) if goal.id in self._list.goals)
-        return None if (goal := next(own, None)) is None else await self._gets_page(goal)
+        held = (goal for goal in self._list.goals_in(scope) if self._list.holdings.get(goal.id) is not None)
+        content = self._first_content(held)
+        return None if content is None else await content.gets_page()
+
+    async def keeps_with(self, scope: Name, identity: Identity) -> bool:
+        """See `Kept`."""
+        content = self._first_content(goal for goal in self._list.goals_in(scope) if goal.id in self._list.goals)
+        return content is not None and await content.is_fetched_with(identity)
+
+    def _first_content(self, goals: Iterator[Goal]) -> KeptContent | None:
+        """Any goal will do, because a node has one credential for a repository."""
+        return None if (goal := next(goals, None)) is None else self._content_of(goal)
 
     async def resolution(self, tag: Name) -> Resolution | None:
         """See `Kept`."""

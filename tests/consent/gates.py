@@ -120,6 +120,9 @@ class Listed(Kept):
     async def gets_page(self, scope: Name) -> bool | None:
         return self.is_page
 
+    async def keeps_with(self, scope: Name, identity: Identity) -> bool:
+        return identity.is_lasting and self.me in self.holders(scope)
+
     def is_deleted(self, key: ContentKey, scope: Name) -> bool:
         return False
 

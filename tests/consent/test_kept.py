@@ -3,7 +3,9 @@
 import asyncio
 import json
 from collections.abc import Iterator
+from contextlib import AbstractContextManager
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -23,9 +25,13 @@ POD = "Bearer hf_of_pod"
 WEIGHTS = "/hf/org/gated/resolve/main/model.bin"
 
 
-@pytest.fixture
-def holder(tmp_path: Path, world: World, monkeypatch: pytest.MonkeyPatch) -> Iterator[LocalNode]:
+@pytest.fixture(autouse=True)
+def no_shortcut(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(shortcut, "PLAN_SECONDS", 0.0)
+
+
+def node_that_keeps(tmp_path: Path, world: World, *entries: str) -> AbstractContextManager[LocalNode]:
+    """It has credentials of its own for the registry and the hub. The hub accepts POD too."""
     token = TOKEN.removeprefix("Bearer ")
     world.hub.repositories["org/gated"].tokens = frozenset({token, POD.removeprefix("Bearer ")})
     logins = {
@@ -33,15 +39,24 @@ def holder(tmp_path: Path, world: World, monkeypatch: pytest.MonkeyPatch) -> Ite
         world.hub.url.removeprefix("http://"): {"username": "any", "password": token},
     }
     (auth := tmp_path / "auth.json").write_text(json.dumps({"auths": logins}))
-    (keep := tmp_path / "keep.json").write_text(json.dumps({"keep": ["reg.test/alice/app:v1", "hf://org/gated"]}))
+    (keep := tmp_path / "keep.json").write_text(json.dumps({"keep": entries}))
     options = ("--registry-auth", str(auth), "--keep-file", str(keep), "--keep-interval", "1s")
-    with local_node(tmp_path, *world.options, *options, "--tag-ttl", "0", "--consent-ttl", "0") as node:
+    return local_node(tmp_path, *world.options, *options, "--tag-ttl", "0", "--consent-ttl", "0")
+
+
+@pytest.fixture
+def holder(tmp_path: Path, world: World) -> Iterator[LocalNode]:
+    with node_that_keeps(tmp_path, world, "reg.test/alice/app:v1", "hf://org/gated") as node:
         wait_until(lambda: len(ready_versions(node)) == 2, "keeping both entries")
         yield node
 
 
+def goals_of(node: LocalNode) -> list[dict[str, Any]]:
+    return json.loads(node.ask("/api/v1/goals").body)["goals"]
+
+
 def ready_versions(node: LocalNode) -> list[str]:
-    return [one["version"] for one in json.loads(node.ask("/api/v1/goals").body)["goals"] if one["ready_nodes"]]
+    return [one["version"] for one in goals_of(node) if one["ready_nodes"]]
 
 
 def test_maintenance_page_is_an_outage_for_a_kept_image(holder: LocalNode, world: World) -> None:
@@ -65,7 +80,7 @@ def test_public_image_is_for_everybody_although_an_anonymous_request_got_no_answ
         await file(layer)(asked, wire)
 
     def audiences(node: LocalNode) -> list[str]:
-        return [one["ready_for"] for one in json.loads(node.ask("/api/v1/goals").body)["goals"]]
+        return [one["ready_for"] for one in goals_of(node)]
 
     world.origin.at(path, is_silent_once)
     (auth := tmp_path / "auth.json").write_text(json.dumps({"auths": {"reg.test": {"auth": ALICE.split()[1]}}}))
@@ -87,3 +102,16 @@ def test_token_loads_a_later_commit_during_a_maintenance(holder: LocalNode, worl
     assert replies[0].headers["x-repo-commit"] == commit
     # Clients request all further files by the commit.
     assert holder.ask(f"/hf/org/gated/resolve/{commit}/README.md", headers={"Authorization": POD}).body == card
+
+
+@pytest.mark.parametrize(("token", "is_served"), [(TOKEN, True), (POD, False)], ids=["its own token", "a pod's token"])
+def test_node_without_a_copy_takes_only_its_own_page_for_an_outage(
+    tmp_path: Path, world: World, token: str, is_served: bool
+) -> None:
+    """The page may be a request to log in. Only a holder can vouch that it is not."""
+    weights = world.models["gated"]
+    with node_that_keeps(tmp_path, world, "hf://org/gated@missing") as node:
+        wait_until(lambda: [one for one in goals_of(node) if one["wanted_nodes"]], "this node is chosen")
+        assert node.ask(WEIGHTS, headers={"Authorization": token}).body == weights
+        world.hub.failing = 200
+        assert (node.ask(WEIGHTS, headers={"Authorization": token}).body == weights) is is_served

@@ -8,6 +8,7 @@ from typing import Final
 from app.calls.documents import PullInstruction
 from app.consent.access import Access
 from app.consent.copies import Closed, Copies, Open
+from app.consent.rule import Identity
 from app.content.digest import Digest
 from app.content.names import Name, Resolution
 from app.content.reference import Reference, full_text
@@ -95,6 +96,10 @@ class KeptContent(ABC):
         return False
 
     async def _has_credential(self) -> bool:
+        return False
+
+    async def is_fetched_with(self, identity: Identity) -> bool:
+        """Whether this is the node's own credential for it."""
         return False
 
     @abstractmethod

@@ -4,6 +4,7 @@ import time
 from dataclasses import replace
 
 from app.consent.copies import Closed, Open, Said
+from app.consent.rule import Identity
 from app.consent.tags import Staleness
 from app.content.digest import Digest
 from app.content.names import Name, Resolution
@@ -115,6 +116,10 @@ class KeptImage(KeptContent):
 
     async def _has_credential(self) -> bool:
         return await self._tools.upstream.has_credential(self._image.location)
+
+    async def is_fetched_with(self, identity: Identity) -> bool:
+        """See `KeptContent`."""
+        return identity.is_lasting
 
     async def _probe_all(self) -> None:
         await self._versions.check_parts(self._image, await self.probe())

@@ -5,6 +5,7 @@ import time
 from contextlib import suppress
 
 from app.consent.copies import Audience, Closed, Open
+from app.consent.rule import Identity
 from app.content.reference import ModelReference
 from app.errors import ContentUnknown, PeerdError, UpstreamRefused
 from app.hub.formats import repository_scope
@@ -57,6 +58,12 @@ class KeptModel(KeptContent):
 
     async def _has_credential(self) -> bool:
         return await self._token() is not None
+
+    async def is_fetched_with(self, identity: Identity) -> bool:
+        """See `KeptContent`."""
+        if identity.authorization is None or self._model.hub not in self._tools.puller.hubs:
+            return False
+        return identity.authorization == await self._token()
 
     async def _probe_all(self) -> None:
         hub, tree = self._place()
