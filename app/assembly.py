@@ -170,7 +170,7 @@ async def _open(settings: Settings, environ: Mapping[str, str], peer: socket | N
     )
     until_handover = await enter(AsyncExitStack())
     gossip = await until_handover.enter_async_context(joined(settings, peer.getsockname()[1])) if peer else None
-    holdings = Holdings(cache, held)
+    holdings = Holdings(cache, held, advertiser.holder())
     return _Base(
         metrics, certificates, threads, advertiser, cache, holdings, dns, upstream, gossip, until_handover, is_first_run
     )

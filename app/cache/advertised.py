@@ -57,6 +57,14 @@ def name(identity: str) -> str:
     return f"name:{identity}"
 
 
+def kept(text: str) -> str:
+    """A second key for a `whole` blob or a `name` that this node keeps.
+
+    It tells holders from the nodes whose filters match by chance, or which have just evicted the blob.
+    """
+    return f"kept:{text}"
+
+
 def stretch_chunks(offset: int, size: int, chunk_size: int) -> range:
     """The chunks that begin in the stretch that contains the byte at `offset`."""
     start = offset // STRETCH_SIZE_BYTES * STRETCH_SIZE_BYTES

@@ -7,6 +7,7 @@ from contextlib import contextmanager, suppress
 from dataclasses import replace
 
 from app.cache import advertised
+from app.cache.advertised import HeldListener
 from app.cache.chunk_cache import UNREADABLE_SECONDS, ChunkCache
 from app.cache.layout import Layout, read_whole, write_whole
 from app.cache.room import overhead_of
@@ -48,16 +49,21 @@ def _disk_bytes(parts: Mapping[str, int]) -> int:
 
 
 class Holdings:
-    """The holdings of this node, by goal ID."""
+    """The holdings of this node, by goal ID. `listener` gets the keys that mark their blobs as kept."""
 
-    def __init__(self, cache: ChunkCache, stored: Mapping[str, Holding]) -> None:
+    def __init__(
+        self, cache: ChunkCache, stored: Mapping[str, Holding], listener: HeldListener = advertised.NO_LISTENER
+    ) -> None:
         self._cache = cache
+        self._listener = listener
+        self._marked: set[str] = set()
         self._held = dict(stored)
         self._saved = dict(stored)
         self._is_dirty = False
         self._downloading: dict[str, Mapping[str, int]] = {}
         self._hashing = asyncio.Lock()
         self._on_names: Callable[[Mapping[Name, Resolution]], None] = lambda _names: None
+        self._mark_blobs()
 
     def follow_names(self, on_names: Callable[[Mapping[Name, Resolution]], None]) -> None:
         """Report the names of all holdings, now and after each change."""
@@ -70,6 +76,13 @@ class Holdings:
             with suppress(ValueError):
                 names |= held.resolutions
         self._on_names(names)
+
+    def _mark_blobs(self) -> None:
+        before = self._marked
+        keys = (ContentKey(key) for held in self._held.values() for key in held.keys)
+        self._marked = {advertised.kept(advertised.whole(key)) for key in keys}
+        self._listener.gone(before - self._marked)
+        self._listener.held(self._marked - before)
 
     def __iter__(self) -> Iterator[str]:
         return iter(self._held)
@@ -208,6 +221,7 @@ class Holdings:
             self._held = {one: held for one, held in self._held.items() if one not in goal_ids}
             self._protect()
             self._report_names()
+            self._mark_blobs()
             self.save(is_changed=True)
 
     def is_saved(self, goal_id: str) -> bool:
@@ -237,6 +251,8 @@ class Holdings:
         self._held[goal_id] = holding
         if old is None or old.names != holding.names:
             self._report_names()
+        if old is None or old.keys != holding.keys:
+            self._mark_blobs()
         self.save(is_changed=old is None or replace(old, seen_at=holding.seen_at) != holding)
 
     def _protect(self) -> None:

@@ -6,7 +6,7 @@ The names of kept content have a second resolution, that of the complete version
 """
 
 import time
-from collections.abc import Awaitable, Callable, Hashable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Hashable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
@@ -33,6 +33,11 @@ async def _always(_resolution: Resolution) -> bool:
 
 async def _never(_resolution: Resolution) -> bool:
     return False
+
+
+def _keys_of_kept(names: Iterable[Name]) -> list[str]:
+    texts = [advertised.name(name.identity) for name in names]
+    return [*texts, *map(advertised.kept, texts)]
 
 
 def _names_a_version(found: Resolution) -> bool:
@@ -152,8 +157,8 @@ class Resolver:
         """Replace the resolutions of all that this node keeps. They are remembered under `Name.of_kept`."""
         before = self._kept
         self._kept = {Name.of_kept(name): found for name, found in resolutions.items()}
-        self._listener.gone([advertised.name(name.identity) for name in before.keys() - self._kept.keys()])
-        self._listener.held([advertised.name(name.identity) for name in self._kept.keys() - before.keys()])
+        self._listener.gone(_keys_of_kept(before.keys() - self._kept.keys()))
+        self._listener.held(_keys_of_kept(self._kept.keys() - before.keys()))
 
     def dated(self, name: Name, found: Resolution) -> Resolution:
         """A resolution with the time at which upstream last gave it, as far as this node knows."""

@@ -7,7 +7,7 @@ its decisions to offers.
 import asyncio
 import random
 import time
-from collections.abc import Callable, Container, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Container, Iterable, Iterator, Sequence
 from functools import partial
 
 from app.cache import advertised
@@ -20,7 +20,7 @@ from app.fetching.lengths import piece_of
 from app.fetching.scattered import CHUNKS_WITHOUT_PARTS
 from app.observability.metrics import Metrics
 from app.swarm import protocol
-from app.swarm.client import ChunkRequest, PeerOffer, Peers
+from app.swarm.client import KEEPERS_ASKED_MAX, ChunkRequest, PeerOffer, Peers
 from app.swarm.policy import Ask, Leases, Postpone, ReplyKind, Role, Roster, SourceSelector, chunk_hash
 from app.swarm.policy.ranking import FIRST_SHARE
 from peerd_gossip import Member, MemberState, key_hash
@@ -40,8 +40,8 @@ RETRY_SECONDS = (0.1, 0.5, 1.0)
 """If upstream fails, other nodes are asked again in this many rounds, with this pause in seconds before each
 request."""
 
-RETRY_NODES = 4
-"""Number of nodes that are asked in each of these rounds."""
+RETRY_ASKED_MAX = 4
+"""Number of nodes that are asked in each of these rounds, apart from those that keep the blob."""
 
 
 class Swarm:
@@ -189,14 +189,21 @@ class Swarm:
         return roster is not before and not set(roster.members.members) <= set(before.members.members)
 
     def _ask_again(self, chunk: int, view: "_ClusterView") -> Iterator[Offer]:
-        """After upstream has failed too, ask the nodes again that have the chunk but were too slow or too busy."""
+        """After upstream has failed too, ask the nodes again that have the chunk but were too slow or too busy.
+
+        Those that keep it come first, because all that were asked so far may have matched by chance.
+        """
         for delay in RETRY_SECONDS:
-            held = sorted({*view.known_holders(chunk), *view.whole_holders(chunk), *view.near_holders(chunk)})
-            # Choose at random, regardless of earlier behaviour: only nodes that are currently avoided are left.
-            for name in self._rng.sample(held, min(len(held), RETRY_NODES)):
+            held = {*view.known_holders(chunk), *view.whole_holders(chunk), *view.near_holders(chunk)}
+            keepers = self._some_of(view.keepers(), KEEPERS_ASKED_MAX)
+            for name in (*keepers, *self._some_of(held.difference(keepers), RETRY_ASKED_MAX)):
                 if (member := self._peers.gossip.member(name)) is not None:
                     request = view.request(member, chunk, self._peers.ranking.answer_seconds(member))
                     yield PeerOffer(self._peers, request, delay=delay)
+
+    def _some_of(self, names: Collection[str], most: int) -> list[str]:
+        """Choose at random, regardless of earlier behaviour: only nodes that are currently avoided may be left."""
+        return self._rng.sample(sorted(names), min(len(names), most))
 
     def _offer(self, step: Ask, view: "_ClusterView", selector: SourceSelector) -> PeerOffer | None:
         if (member := self._peers.gossip.member(step.member)) is None:
@@ -282,6 +289,10 @@ class _ClusterView:
         yield from self._holders(lambda key: advertised.stretch(key, offset), skipped)
         # A report is usually newer than the filter. But it may be from a download that has ended long ago.
         yield from (name for name in self._holders(advertised.whole, ()) if name in lacking)
+
+    def keepers(self) -> set[str]:
+        texts = map(advertised.whole, keys_of(self.content))
+        return {member.name for text in texts for member in self._peers.keepers(text)}
 
     def lease_holder(self, chunk: int) -> str | None:
         if self.block is not None:

@@ -4,11 +4,12 @@ import asyncio
 import errno
 import os
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
 from app.cache.chunk_cache import TRUST_SECONDS, UNREADABLE_SECONDS, ChunkCache
-from app.cache.layout import Meta
+from app.cache.layout import Layout, Meta
 from app.cache.room import ENTRY_BYTES, overhead_of
 from app.cache.small import store
 from app.concurrency.tasks import Tasks
@@ -17,6 +18,8 @@ from app.errors import ContentError
 from app.keeping import holdings
 from app.keeping.formats import Holding
 from app.keeping.holdings import Holdings
+from app.swarm.advertiser import Advertiser
+from peerd_gossip import key_hash
 from tests.content.core import CHUNK, running_core
 from tests.support.waiting import until
 
@@ -38,6 +41,20 @@ async def test_small_files_count_with_their_folders(tmp_path: Path) -> None:
         assert held.excess_bytes == 0
         core.cache.evictor.quota = 100
         assert held.excess_bytes == overhead_of(100) > 0
+
+
+def test_blob_is_marked_as_kept_from_the_start_until_its_last_holding_ends(tmp_path: Path) -> None:
+    stored = {
+        "first": Holding("1", 0.0, {}, keys=("url:own", "url:shared")),
+        "second": Holding("2", 0.0, {}, keys=("url:shared",)),
+    }
+    advertiser = Advertiser()
+    held = Holdings(Mock(layout=Layout(tmp_path)), stored, advertiser.holder())
+    assert advertiser.stores == [{key_hash("kept:url:own"), key_hash("kept:url:shared")}]
+    held.give_up({"first"})
+    assert advertiser.stores == [{key_hash("kept:url:shared")}]
+    held.give_up({"second"})
+    assert advertiser.stores == [set()]
 
 
 async def test_unreadable_chunk_ends_readiness_before_the_next_round(

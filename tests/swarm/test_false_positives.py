@@ -1,14 +1,20 @@
-"""A filter that matches keys which its node does not hold must not hide what that node holds."""
+"""A filter that matches keys which its node does not hold must hide neither what it holds, nor what others keep."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
+from app.cache import advertised
 from app.content.digest import Digest
 from app.content.key import ContentKey
+from app.content.names import Resolution
 from app.content.source import Content, Stat, Want
-from tests.swarm.one_node import SwarmSetup
+from app.swarm.client import ASKED_MAX, PeerOffer
+from app.swarm.protocol import BlobStat
+from peerd_gossip import Member, key_hash
+from tests.swarm.members import NAME, members
+from tests.swarm.one_node import CONTENT, SIZE, SwarmSetup
 
 
 @pytest.mark.parametrize("key_of", [ContentKey.of_unverified, ContentKey.of_private])
@@ -23,3 +29,56 @@ def test_holder_is_asked_for_the_key_with_the_host(
         setup.gossip.others = [setup.nodes[1]]
         monkeypatch.setattr(setup.gossip, "holders", lambda _key: setup.gossip.others)
         assert {offer.request.key for offer in setup.swarm.offers(content, 0, Want(awaited=True))} == {content.key}
+
+
+class LargeCluster(SwarmSetup):
+    """The filters of all nodes match all content. Only `holders` have it, and mark it as kept."""
+
+    def __init__(self, executor: ThreadPoolExecutor) -> None:
+        super().__init__(executor)
+        self.gossip.others = members(1000)[1:]
+        self.holders = [self.gossip.others[500]]
+        self.asked: list[Member] = []
+        marks = {
+            key_hash(advertised.kept(text)) for text in (advertised.whole(CONTENT.key), advertised.name(NAME.identity))
+        }
+        self.gossip.holders = lambda key: self.holders if key in marks else self.gossip.others
+
+    def answer_with(self, document: object) -> None:
+        async def ask(member: Member, *_: object) -> object:
+            self.asked.append(member)
+            return document if member in self.holders else None
+
+        self.peers.document = ask
+
+
+@pytest.fixture
+def cluster() -> Iterator[LargeCluster]:
+    with ThreadPoolExecutor(1) as executor:
+        yield LargeCluster(executor)
+
+
+async def test_kept_blob_is_found_among_false_matches(cluster: LargeCluster) -> None:
+    cluster.answer_with(BlobStat(size=SIZE))
+    assert await cluster.peers.find([CONTENT.key]) == Stat(SIZE, None)
+
+
+@pytest.mark.parametrize("thorough", [False, True])
+async def test_kept_name_is_found_among_false_matches(cluster: LargeCluster, thorough: bool) -> None:
+    resolution = Resolution(SIZE, Digest.of(b"{}"))
+    cluster.answer_with(resolution)
+    assert await cluster.peers.resolve(NAME, thorough=thorough) == resolution
+
+
+async def test_content_that_nobody_keeps_costs_no_further_request(cluster: LargeCluster) -> None:
+    cluster.holders = []
+    cluster.answer_with(None)
+    assert await cluster.peers.find([CONTENT.key]) is None
+    assert len(cluster.asked) == ASKED_MAX
+
+
+def test_holder_is_asked_for_a_chunk_as_soon_as_upstream_has_failed(cluster: LargeCluster) -> None:
+    offers = cluster.swarm.offers(CONTENT, 0, Want(awaited=True))
+    while isinstance(next(offers), PeerOffer):
+        pass
+    assert [next(offers).request.member] == cluster.holders

@@ -31,6 +31,9 @@ T = TypeVar("T")
 ASKED_MAX = 4
 """How many nodes are asked for a document before upstream."""
 
+KEEPERS_ASKED_MAX = 2
+"""How many of the nodes that keep something are asked in addition, before a node does without it."""
+
 SILENT_SECONDS = 0.9
 """If a request fails after this time, the node did not respond at all: the time-outs for connections and documents are
 up to a second."""
@@ -158,13 +161,31 @@ class Peers:
         texts, path = [advertised.name(name.identity)], protocol.name_path(name)
         if not thorough:
             return await self._ask(texts, path, Resolution.from_json)
-        asked = self.holders(texts, path)[:ASKED_MAX]
+        asked = self._to_ask(texts, path)
         found = await asyncio.gather(*(self.document(member, path, Resolution.from_json) for member in asked))
         return max(filter(None, found), key=lambda one: one.seen_at, default=None)
 
     async def _ask(self, texts: Sequence[str], path: str, read: Callable[[bytes], T]) -> T | None:
         """Get a document from a node that advertises any of `texts`."""
-        return await self.first(self.holders(texts, path)[:ASKED_MAX], lambda member: self.document(member, path, read))
+        return await self.first(self._to_ask(texts, path), lambda member: self.document(member, path, read))
+
+    def _to_ask(self, texts: Sequence[str], path: str) -> list[Member]:
+        """A few nodes that advertise any of `texts`, and then some that keep the first."""
+        advertising = self.advertising(texts)
+        first = self.best(advertising, path)[:ASKED_MAX]
+        if len(first) == len(advertising):
+            return first
+        others = (member for member in self.keepers(texts[0]) if member not in first)
+        return first + self.best(others, path)[:KEEPERS_ASKED_MAX]
+
+    def keepers(self, text: str) -> list[Member]:
+        """Return the nodes that advertise a blob or a name, and mark it as kept. Nodes up to 0.5.0 mark nothing.
+
+        In a large cluster, more filters match a key by chance than kept content has copies. Hardly any matches both.
+        """
+        marking = self.advertising([advertised.kept(text)])
+        having = set(self.advertising([text])) if marking else set()
+        return [member for member in marking if member in having]
 
     def holders(self, texts: Sequence[str], path: str) -> list[Member]:
         """Return the `best` of the nodes that advertise any of `texts`."""

@@ -77,6 +77,8 @@ EXAMPLES = {
         has_two_platforms=True,
         asks_few=True,
     ),
+    "filters-match-a-kept-index": _ordinary(_listed(CLOSED_INDEX, "x"), seed=6, has_false_matches=True),
+    "filters-match-a-kept-model": _ordinary(_listed(MODEL, "x"), has_false_matches=True),
     "registry-sends-a-page": _history(_listed(CLOSED, "x"), _step("outage", PAGE, then=8), pools="xy", has_pages=True),
     "image-is-listed-during-a-page": _history(
         _step("pull", "c", "bob", CLOSED_INDEX, then=2),

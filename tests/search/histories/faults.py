@@ -164,6 +164,9 @@ FAULTS = {
     "refusal-stays-where-the-pod-ran": _fault(
         7, {"workers", "revoke", "org/model"}, ("consent/holders.py", "if one in marks)", "if False)")
     ),
+    "false-matches-hide-the-holders": _fault(
+        4, {"false matches", "few asked", "workers"}, ("swarm/client/peers.py", "if member in having]", "if False]")
+    ),
 }
 
 

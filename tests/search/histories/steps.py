@@ -37,7 +37,8 @@ class History:
 
     With two platforms, the pool y has arm64. Small caches, with which nodes first start, can keep one version.
     With `asks_few`, a node asks only one node where it would ask a few. With `has_pages`, ready content is tried while
-    upstream sends a page. Without `tries_each_step`, it is tried only after the last step, and in the end.
+    upstream sends a page, and with `has_false_matches` while the filters of all nodes claim to have it. Without
+    `tries_each_step`, it is tried only after the last step, and in the end.
     """
 
     seed: int
@@ -51,6 +52,7 @@ class History:
     has_small_caches: bool = False
     asks_few: bool = False
     has_pages: bool = False
+    has_false_matches: bool = False
     tries_each_step: bool = True
 
     def architecture(self, node: str) -> str:
@@ -73,6 +75,7 @@ class History:
             "small caches": self.has_small_caches,
             "few asked": self.asks_few,
             "pages": self.has_pages,
+            "false matches": self.has_false_matches,
         }
         return [name for name in has if has[name]]
 
@@ -304,6 +307,7 @@ def _ordinary(seed: int, rng: random.Random) -> History:
         has_tokens=rng.random() < 0.3,
         asks_few=True,
         has_pages=rng.random() < 0.15,
+        has_false_matches=rng.random() < 0.5,
     )
 
 
@@ -349,6 +353,7 @@ def _eventful(seed: int, rng: random.Random) -> History:
         has_small_caches=has_small_caches,
         asks_few=rng.random() < 0.3,
         has_pages=rng.random() < 0.1,
+        has_false_matches=rng.random() < 0.3,
     )
 
 

@@ -30,7 +30,7 @@ from app.swarm.policy.delays import Delays
 from app.upstream.messages import Answer, Hop
 from app.upstream.retry import RetryPolicy
 from app.upstream.transport.async_client import ControlClient, StreamedAnswer
-from peerd_gossip import Member, MemberState
+from peerd_gossip import Member, MemberState, key_hash
 from tests.search.histories.loop import PROCESS, blocking
 from tests.search.histories.machine import Machine, Process
 from tests.search.histories.upstream import PAGE_BYTES, TOKEN_HEADER, Reply
@@ -285,6 +285,28 @@ def small_tables() -> Iterator[None]:
         yield
 
 
+@contextmanager
+def false_matches() -> Iterator[None]:
+    """Let the filters of all nodes match all blobs and names. Among a thousand nodes, about ten do so for each."""
+
+    def holders(gossip: Gossip, key: int) -> list[Member]:
+        return [member for member, keys, _ in gossip.known.values() if key in keys or key in _CONTENT_KEYS]
+
+    with patch.object(Gossip, "holders", holders):
+        yield
+
+
+_CONTENT_KEYS: set[int] = set()
+"""The hashes of the blobs and names that nodes have advertised."""
+
+
+def _noted_hash(text: str) -> int:
+    """A fact counts only if several keys match, and so does the mark of kept content. That is not left to chance."""
+    if not text.startswith(("fact:", "kept:")):
+        _CONTENT_KEYS.add(key_hash(text))
+    return key_hash(text)
+
+
 def few_asked() -> AbstractContextManager[None]:
     """Let a few nodes be too many to ask them all, as in a real cluster."""
     return _constants_set("ASKED_MAX", SMALL_ASKED_MAX)
@@ -325,6 +347,7 @@ def replaced_surroundings() -> Iterator[None]:
         "app.server.build.serve_clients": _serving,
         "app.server.build.serve_peers": _serving,
         "app.assembly.joined": _joined,
+        "app.swarm.advertiser.key_hash": _noted_hash,
         "app.swarm.client.peer_client._connect": _connect,
         "app.swarm.client.peer_client.ask": _ask,
         "app.fetching.runs._RunTransfer._wait_for_turn": _take_turn,

@@ -38,6 +38,7 @@ FOUND_BY = {
     "grant-stays-where-the-pod-ran": "node-of-a-token-is-replaced",
     "grant-covers-one-commit": "gated-model-gets-a-new-commit",
     "refusal-stays-where-the-pod-ran": "node-of-a-refusal-is-replaced",
+    "false-matches-hide-the-holders": "filters-match-a-kept-model",
 }
 """For some faults, the example that shows them."""
 

@@ -28,6 +28,7 @@ from tests.search.histories.rules.violations import Violation
 from tests.search.histories.steps import ALL, FORMER, HOLDER, WORKERS, History, Step
 from tests.search.histories.surroundings import (
     Gossip,
+    false_matches,
     few_asked,
     serve,
     small_tables,
@@ -189,7 +190,9 @@ class World:
         before = self.upstream.outage
         await self.outage(PAGE if self._history.has_pages else "refuses connections")
         await asyncio.sleep(TTL_SECONDS + 0.5)  # Until nodes have forgotten upstream's last answers.
-        await asyncio.gather(*map(self._clients.try_promise, promises), *starmap(self._clients.try_refused, refused))
+        tries = (*map(self._clients.try_promise, promises), *starmap(self._clients.try_refused, refused))
+        with false_matches() if self._history.has_false_matches else nullcontext():
+            await asyncio.gather(*tries)
         await self.outage(before)
 
     @property
