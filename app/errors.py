@@ -39,6 +39,9 @@ NODE_CREDENTIAL_ADVICE = "give the node a credential with --registry-auth, which
 class PeerdError(Exception):
     """Base of all errors that peerd raises."""
 
+    age_seconds = 0.0
+    """How long ago upstream gave this answer, if the node repeats it without a request."""
+
 
 class SourceError(PeerdError):
     """One source failed; another may succeed."""

@@ -131,13 +131,22 @@ class Answers:
     # All other answers
 
     async def refuse(
-        self, subject: Subject[Any], identity: Identity, reach: Reach = Reach.SCOPE, key: ContentKey | None = None
+        self,
+        subject: Subject[Any],
+        identity: Identity,
+        reach: Reach = Reach.SCOPE,
+        key: ContentKey | None = None,
+        *,
+        age_seconds: float = 0.0,
     ) -> None:
-        """Give a credential nothing within this reach, until upstream accepts it again."""
+        """Give a credential nothing within this reach, until upstream accepts it again.
+
+        `age_seconds` is that of upstream's answer. A repeated one must not outrank a later acceptance on another node.
+        """
         if reach is Reach.SCOPE:
             for scope in subject.scopes:
                 self.memory.end_consent(scope, identity)
-        await self.evidence.record_refusal(subject, identity, reach, key)
+        await self.evidence.record_refusal(subject, identity, reach, key, age_seconds)
 
     async def note_page(
         self, subject: Subject[T], authority: Authority[T], identity: Identity, error: SourceLied
@@ -181,7 +190,7 @@ class Answers:
         reach = reach_of(answer)
         is_missing = reach is Reach.CONTENT_UNLESS_DELETED
         if reach is Reach.SCOPE:
-            await self.refuse(subject, identity)
+            await self.refuse(subject, identity, age_seconds=answer.age_seconds)
             return
         if is_missing and self._is_deleted(subject):
             await self.ledger.record_login(subject, identity)
@@ -190,7 +199,7 @@ class Answers:
         version = subject.fixed or await authority.last_known(identity)
         if version is None or version.key is None:
             return
-        await self.refuse(subject, identity, reach, version.key)
+        await self.refuse(subject, identity, reach, version.key, age_seconds=answer.age_seconds)
         if is_missing:
             await self._check_404(subject, identity, version, answer)
 
@@ -205,7 +214,8 @@ class Answers:
         is_at_upstream = await self.kept.is_at_upstream(subject.location)
         if is_at_upstream and identity.is_lasting:
             self.ledger.record_hidden(subject.scope)
-        await self.refuse(subject, identity, reach_of(answer, is_at_upstream=is_at_upstream), version.key)
+        reach = reach_of(answer, is_at_upstream=is_at_upstream)
+        await self.refuse(subject, identity, reach, version.key, age_seconds=answer.age_seconds)
 
     def _is_deleted(self, subject: Subject[Any]) -> bool:
         return subject.key is not None and self.kept.is_deleted(subject.key, subject.scope)

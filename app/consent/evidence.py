@@ -24,9 +24,9 @@ class Evidence(Protocol):
         """Upstream has given a version to an identity."""
 
     async def record_refusal(
-        self, subject: Subject[Any], identity: Identity, reach: Reach, key: ContentKey | None
+        self, subject: Subject[Any], identity: Identity, reach: Reach, key: ContentKey | None, age_seconds: float
     ) -> None:
-        """Upstream has refused a credential."""
+        """Upstream has refused a credential, `age_seconds` ago."""
 
     async def consult(self, subject: Subject[Any], key: ContentKey) -> Report:
         """What is known about some content, for `verdict`."""
@@ -58,10 +58,10 @@ class GrantsToPods(Evidence):
         await self.ledger.record_pod(subject, identity, version)
 
     async def record_refusal(
-        self, subject: Subject[Any], identity: Identity, reach: Reach, key: ContentKey | None
+        self, subject: Subject[Any], identity: Identity, reach: Reach, key: ContentKey | None, age_seconds: float
     ) -> None:
         """See `Evidence`."""
-        await self.ledger.record_refusal(subject, identity, reach, key)
+        await self.ledger.record_refusal(subject, identity, reach, key, age_seconds)
 
     async def consult(self, subject: Subject[Any], key: ContentKey) -> Report:
         """See `Evidence`."""
@@ -89,7 +89,7 @@ class RecentAnswers(Evidence):
         """The memory has it."""
 
     async def record_refusal(
-        self, subject: Subject[Any], identity: Identity, reach: Reach, key: ContentKey | None
+        self, subject: Subject[Any], identity: Identity, reach: Reach, key: ContentKey | None, age_seconds: float
     ) -> None:
         """The memory has it."""
 

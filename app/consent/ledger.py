@@ -237,14 +237,14 @@ class Ledger:
             self._grant(subject.scope, subject.scope, grantees.current, None)
 
     async def record_refusal(
-        self, subject: Subject[Any], identity: Identity, reach: Reach, key: ContentKey | None
+        self, subject: Subject[Any], identity: Identity, reach: Reach, key: ContentKey | None, age_seconds: float = 0.0
     ) -> None:
-        """Record that upstream has refused a credential."""
+        """Record that upstream has refused a credential, `age_seconds` ago. Other nodes may have had consent since."""
         grantees = await self._names.of(subject, identity, is_accepted=False)
         refused = grantees.liable if reach is Reach.SCOPE else grantees.current
         was_accepted = any(self.record(scope).grants_to(one) for one in refused for scope in subject.scopes)
         for grantee in refused:
-            self._records.refusals.add(mark_of(grantee, reach, key), was_accepted=was_accepted)
+            self._records.refusals.add(mark_of(grantee, reach, key), was_accepted=was_accepted, age_seconds=age_seconds)
         if reach is Reach.SCOPE:
             for scope, grantee in grantees.by_scope(subject):
                 await self.holders.tell_refusal(scope, grantee)

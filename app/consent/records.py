@@ -215,19 +215,22 @@ class Refusals:
         return any(mark in marks for marks in self._oldest_first.values())
 
     def date_of(self, mark: str) -> int:
-        """When a mark that is there was last added, in milliseconds since the epoch."""
+        """When upstream last gave the answer of a mark that is there, in milliseconds since the epoch."""
         return int(1000 * max(marks.get(mark, 0.0) for marks in self._oldest_first.values()))
 
-    def add(self, mark: str, *, was_accepted: bool) -> None:
-        """Add a mark. If the disk refuses it, it lasts until the next start."""
+    def add(self, mark: str, *, was_accepted: bool, age_seconds: float = 0.0) -> None:
+        """Add a mark for an answer of that age. If the disk refuses it, it lasts until the next start."""
         marks = self._oldest_first[place := self._accepted if was_accepted else self._others]
-        marks.pop(mark, None)
-        marks[mark] = now = time.time()
+        refused_at = time.time() - age_seconds
+        before = marks.pop(mark, refused_at)
+        if age_seconds:  # A newer answer may have come meanwhile.
+            refused_at = max(refused_at, before)
+        marks[mark] = refused_at
         self.changes += 1
         try:
             place.mkdir(parents=True, exist_ok=True)
             (place / mark).touch()
-            os.utime(place / mark, (now, now))
+            os.utime(place / mark, (refused_at, refused_at))
         except OSError as error:
             log.warning("could not save upstream's refusal: %s", error)
         if len(marks) > self._limit:

@@ -111,14 +111,14 @@ class Tags:
         credentials = [one for one in identities if one is not None and one != ANONYMOUS]
         if reach_of(answer) is Reach.SCOPE:
             for identity in credentials:
-                await self._refuse(tag, identity)
+                await self._refuse(tag, identity, answer.age_seconds)
         # Perhaps only the tag was deleted. Consent is for the manifest that it stood for, so that decides.
         elif credentials and (known := await self._manifests.last_seen(tag)):
             subject, manifest = self._requests.manifest(replace(tag, reference=known.digest or ""))
             await self._gate.answers.ask_again(subject, manifest, credentials[0])
 
-    async def _refuse(self, tag: ManifestInRegistry, identity: Identity) -> None:
-        await self._gate.answers.refuse(in_repository(tag, identity), identity)
+    async def _refuse(self, tag: ManifestInRegistry, identity: Identity, age_seconds: float = 0.0) -> None:
+        await self._gate.answers.refuse(in_repository(tag, identity), identity, age_seconds=age_seconds)
 
     # Without an answer
 

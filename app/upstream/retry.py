@@ -108,7 +108,7 @@ class Gates:
         self.pauses: LRUCache[Hashable, HostPause] = LRUCache(_QUOTAS_MAX)
         self._clock = clock
         self._rng = rng
-        self._failures: TTLCache[Hashable, PeerdError] = TTLCache(_FAILURES_MAX, _FAILURE_SECONDS, clock)
+        self._failures: TTLCache[Hashable, tuple[PeerdError, float]] = TTLCache(_FAILURES_MAX, _FAILURE_SECONDS, clock)
 
     def limited(self, quota: Hashable, retry_after_seconds: float | None) -> None:
         """Pause after a 429."""
@@ -139,13 +139,19 @@ class Gates:
         `key` must include the credential, because another one may have more permissions.
         """
         if (known := self._failures.get(key)) is not None:
-            raise anew(known)
+            raise _repeated(*known, now=self._clock())
         try:
             return await ask()
         except kind as error:
             if not isinstance(error, UpstreamRefused) or error.status == 401:  # A 403 may apply to a single image.
-                self._failures[key] = without_frames(error)
+                self._failures[key] = without_frames(error), self._clock()
             raise
+
+
+def _repeated(error: PeerdError, answered_at: float, *, now: float) -> PeerdError:
+    copy = anew(error)
+    copy.age_seconds += now - answered_at
+    return copy
 
 
 # Statuses for a failure of this one request. A retry often succeeds. Cloudflare answers 520 to 524 if the server behind

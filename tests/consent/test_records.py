@@ -2,6 +2,7 @@
 
 from collections.abc import AsyncIterator
 from pathlib import Path
+from unittest.mock import patch
 
 import pytest
 
@@ -82,6 +83,16 @@ def test_refusals_survive_a_restart_and_a_flood_displaces_none_of_a_known_creden
         refusals.add(mark, was_accepted=False)
     refusals.discard("c")
     assert [mark for mark in "abcde" if mark in Refusals(tmp_path / "refused")] == ["a", "d", "e"]
+
+
+def test_repeated_refusal_has_the_date_of_upstreams_newest_answer(tmp_path: Path) -> None:
+    refusals = Refusals(tmp_path)
+    with patch("time.time", return_value=100.0):
+        refusals.add("repeated", was_accepted=True, age_seconds=2.0)
+        refusals.add("refused again", was_accepted=True)
+        refusals.add("refused again", was_accepted=True, age_seconds=2.0)
+    for known in (refusals, Refusals(tmp_path)):
+        assert [known.date_of("repeated"), known.date_of("refused again")] == [98_000, 100_000]
 
 
 async def test_flood_of_records_does_not_displace_those_of_held_content(cache: ChunkCache) -> None:

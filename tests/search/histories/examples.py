@@ -79,6 +79,16 @@ EXAMPLES = {
     ),
     "filters-match-a-kept-index": _ordinary(_listed(CLOSED_INDEX, "x"), seed=6, has_false_matches=True),
     "filters-match-a-kept-model": _ordinary(_listed(MODEL, "x"), has_false_matches=True),
+    "node-repeats-a-401-after-logins-work-again": _history(
+        _step("list", ALL, OTHER, None, None, then=6),
+        _step("outage", LOGINS_FAIL, then=14),
+        _step("edit", OTHER, CLOSED_INDEX, then=4),
+        _step("outage", None, then=0.5),
+        pools="yyy",
+        with_credential="ab",
+        seed=256,
+        asks_few=True,
+    ),
     "registry-sends-a-page": _history(_listed(CLOSED, "x"), _step("outage", PAGE, then=8), pools="xy", has_pages=True),
     "image-is-listed-during-a-page": _history(
         _step("pull", "c", "bob", CLOSED_INDEX, then=2),
