@@ -77,7 +77,9 @@ EXAMPLES = {
         has_two_platforms=True,
         asks_few=True,
     ),
-    "filters-match-a-kept-index": _ordinary(_listed(CLOSED_INDEX, "x"), seed=6, has_false_matches=True),
+    "filters-match-a-kept-index": _ordinary(
+        _listed(CLOSED_INDEX, "x"), _step("replace", WORKERS, then=6), seed=1, has_false_matches=True
+    ),
     "filters-match-a-kept-model": _ordinary(_listed(MODEL, "x"), has_false_matches=True),
     "node-repeats-a-401-after-logins-work-again": _history(
         _step("list", ALL, OTHER, None, None, then=6),
