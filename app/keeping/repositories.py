@@ -1,6 +1,6 @@
 """Tells `app.consent` which repositories are kept, and on which nodes. A URL counts as a repository."""
 
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 
 from app.consent.repositories import scope_of
 from app.consent.rule import Identity
@@ -80,9 +80,9 @@ class KeptRepositories:
         return any(key.text in held.parts or key.text in held.keys for held in self._list.held_in(scope))
 
     async def gets_page(self, scope: Name) -> bool | None:
-        """See `Kept`."""
-        held = (goal for goal in self._list.goals_in(scope) if self._list.holdings.get(goal.id) is not None)
-        content = self._first_content(held)
+        """See `Kept`. A holder of a replaced version asks for the entry that has replaced it."""
+        goals = self._list.goals_in(scope) if self._list.held_in(scope) else ()
+        content = self._first_content(sorted(goals, key=lambda goal: self._list.holdings.get(goal.id) is None))
         return None if content is None else await content.gets_page()
 
     async def keeps_with(self, scope: Name, identity: Identity) -> bool:
@@ -90,9 +90,9 @@ class KeptRepositories:
         content = self._first_content(goal for goal in self._list.goals_in(scope) if goal.id in self._list.goals)
         return content is not None and await content.is_fetched_with(identity)
 
-    def _first_content(self, goals: Iterator[Goal]) -> KeptContent | None:
+    def _first_content(self, goals: Iterable[Goal]) -> KeptContent | None:
         """Any goal will do, because a node has one credential for a repository."""
-        return None if (goal := next(goals, None)) is None else self._content_of(goal)
+        return None if (goal := next(iter(goals), None)) is None else self._content_of(goal)
 
     async def resolution(self, tag: Name) -> Resolution | None:
         """See `Kept`."""

@@ -115,3 +115,12 @@ def test_node_without_a_copy_takes_only_its_own_page_for_an_outage(
         assert node.ask(WEIGHTS, headers={"Authorization": token}).body == weights
         world.hub.failing = 200
         assert (node.ask(WEIGHTS, headers={"Authorization": token}).body == weights) is is_served
+
+
+def test_holder_of_a_replaced_version_still_vouches_for_a_page(holder: LocalNode, world: World, tmp_path: Path) -> None:
+    weights = world.models["gated"]
+    assert holder.ask(WEIGHTS, headers={"Authorization": POD}).body == weights
+    world.hub.failing = 200
+    (tmp_path / "keep.json").write_text(json.dumps({"keep": ["hf://org/gated@next"]}))
+    wait_until(lambda: [one for one in goals_of(holder) if not one["ready_nodes"]], "the edit")
+    assert holder.ask(WEIGHTS, headers={"Authorization": POD}).body == weights
