@@ -13,7 +13,7 @@ from typing import Protocol
 
 from app.cache.entry import Entry
 from app.content.byte_range import ByteRange
-from app.content.key import ContentKey
+from app.content.key import ContentKey, common_name
 
 STRETCH_SIZE_BYTES = 64 << 20
 """Small enough that nodes rarely lack a chunk that a peer requests; large enough that 10 GiB are only 160 keys."""
@@ -60,9 +60,10 @@ def name(identity: str) -> str:
 def kept(text: str) -> str:
     """A second key for a `whole` blob or a `name` that this node keeps.
 
-    It tells holders from the nodes whose filters match by chance, or which have just evicted the blob.
+    It tells holders from the nodes whose filters match by chance, or which have just evicted the blob. A blob has
+    the same mark under each of its keys.
     """
-    return f"kept:{text}"
+    return f"kept:{common_name(text)}"
 
 
 def stretch_chunks(offset: int, size: int, chunk_size: int) -> range:

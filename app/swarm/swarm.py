@@ -191,7 +191,7 @@ class Swarm:
     def _ask_again(self, chunk: int, view: "_ClusterView") -> Iterator[Offer]:
         """After upstream has failed too, ask the nodes again that have the chunk but were too slow or too busy.
 
-        Those that keep it come first, because all that were asked so far may have matched by chance.
+        Those that keep it come first, because most of the others may match by chance.
         """
         for delay in RETRY_SECONDS:
             held = {*view.known_holders(chunk), *view.whole_holders(chunk), *view.near_holders(chunk)}
@@ -290,9 +290,9 @@ class _ClusterView:
         # A report is usually newer than the filter. But it may be from a download that has ended long ago.
         yield from (name for name in self._holders(advertised.whole, ()) if name in lacking)
 
-    def keepers(self) -> set[str]:
+    def keepers(self) -> list[str]:
         texts = map(advertised.whole, keys_of(self.content))
-        return {member.name for text in texts for member in self._peers.keepers(text)}
+        return sorted({member.name for text in texts for member in self._peers.keepers(text)})
 
     def lease_holder(self, chunk: int) -> str | None:
         if self.block is not None:

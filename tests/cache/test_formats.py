@@ -115,3 +115,4 @@ def test_keys_in_gossip() -> None:
     assert [advertised.stretch(key, offset) for offset in (67_108_863, 67_108_864)] == ["url:1#0", "url:1#1"]
     assert advertised.name("abcd") == "name:abcd"
     assert [advertised.kept(text) for text in ("url:1", "name:abcd")] == ["kept:url:1", "kept:name:abcd"]
+    assert advertised.kept(f"{DIGEST}@!hub.test") == f"kept:{DIGEST}"

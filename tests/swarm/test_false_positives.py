@@ -2,6 +2,7 @@
 
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
+from itertools import takewhile
 
 import pytest
 
@@ -32,7 +33,7 @@ def test_holder_is_asked_for_the_key_with_the_host(
 
 
 class LargeCluster(SwarmSetup):
-    """The filters of all nodes match all content. Only `holders` have it, and mark it as kept."""
+    """Half of the filters match the content's key, and the others its mark. Only `holders` have it, and match both."""
 
     def __init__(self, executor: ThreadPoolExecutor) -> None:
         super().__init__(executor)
@@ -42,7 +43,8 @@ class LargeCluster(SwarmSetup):
         marks = {
             key_hash(advertised.kept(text)) for text in (advertised.whole(CONTENT.key), advertised.name(NAME.identity))
         }
-        self.gossip.holders = lambda key: self.holders if key in marks else self.gossip.others
+        with_key, with_mark = self.gossip.others[:500], self.gossip.others[501:]
+        self.gossip.holders = lambda key: [*self.holders, *(with_mark if key in marks else with_key)]
 
     def answer_with(self, document: object) -> None:
         async def ask(member: Member, *_: object) -> object:
@@ -77,8 +79,9 @@ async def test_content_that_nobody_keeps_costs_no_further_request(cluster: Large
     assert len(cluster.asked) == ASKED_MAX
 
 
-def test_holder_is_asked_for_a_chunk_as_soon_as_upstream_has_failed(cluster: LargeCluster) -> None:
+def test_holder_is_asked_for_a_chunk_before_upstream_and_first_after_it(cluster: LargeCluster) -> None:
     offers = cluster.swarm.offers(CONTENT, 0, Want(awaited=True))
-    while isinstance(next(offers), PeerOffer):
-        pass
-    assert [next(offers).request.member] == cluster.holders
+    before_upstream = takewhile(lambda offer: isinstance(offer, PeerOffer), offers)
+    (holder,) = cluster.holders
+    assert holder in [offer.request.member for offer in before_upstream]
+    assert next(offers).request.member == holder

@@ -179,6 +179,7 @@ def test_every_question_ends_and_asks_no_holder_twice_in_a_round(seed, count, zo
 
     roster = replace(seen_from(me, nodes), new=frozenset(some() + rng.choice([[], [me.name], [me.name, *others]])))
     view = FakeView(roster, known=some(), whole=some(), near=some(), granted_to=rng.choice([None, None, *some()]))
+    view.keeping = some()
     asking = selector(view, awaited=awaited, upstream=upstream)
     asked_as_holder: set[str] = set()
     for _ in range(5_000):

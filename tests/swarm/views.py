@@ -20,6 +20,7 @@ class FakeView:
     known: list[str] = field(default_factory=list)
     whole: list[str] = field(default_factory=list)
     near: list[str] = field(default_factory=list)
+    keeping: list[str] = field(default_factory=list)
     failed: frozenset[str] = frozenset()
     granted_to: str | None = None
 
@@ -37,6 +38,9 @@ class FakeView:
 
     def near_holders(self, _chunk):
         return self.near
+
+    def keepers(self):
+        return self.keeping
 
     def lease_holder(self, _chunk):
         return self.granted_to

@@ -13,7 +13,7 @@ The steps, in the order of their cost for the cluster:
    over all zones.
 4. If that home is a new node, others may not know it yet, so the *former home* must grant a lease too. Because any node
    may be waiting for this one by now, it waits only for a node that depends on no other.
-5. A node with all leases asks nodes that have neighbouring chunks, and then upstream.
+5. A node with all leases asks nodes that keep the blob, those that have neighbouring chunks, and then upstream.
 6. It also asks upstream if every home that it tried has failed, so that peerd never makes a pull fail.
 
 A busy node does not queue requests. It names *alternates*, nodes that recently received the chunk from it, and a few of
@@ -144,6 +144,9 @@ class ClusterView(Protocol):
     def near_holders(self, chunk: int) -> Iterable[str]:
         """Return nodes that are less likely to have it, such as those whose filters suggest neighbouring chunks."""
 
+    def keepers(self) -> Iterable[str]:
+        """Return nodes that mark the blob as kept. Among many `whole_holders`, only these may really have it."""
+
     def lease_holder(self, chunk: int) -> str | None:
         """Return the live node to which this node, as the chunk's home, has granted the lease.
 
@@ -174,6 +177,9 @@ _NEAR = _Stage(3)
 
 _FAR = _Stage(2)
 """Nodes with the chunk, if this node may use other zones."""
+
+_KEEPERS = _Stage(2)
+"""Nodes that keep the blob. Upstream may be down, and take longer to fail than a client waits."""
 
 _LAST = _Stage(4)
 """Nodes that may still have the chunk, before upstream."""
@@ -420,7 +426,9 @@ class SourceSelector:
             return ask
         if turn is not None:
             return None if turn.member in self._round.asked else self._ask(turn.member, turn.role)
-        return self._ask_best(self.view.near_holders, _LAST) if self.is_thorough else None
+        if not self.is_thorough:
+            return None
+        return self._ask_best(lambda _: self.view.keepers(), _KEEPERS) or self._ask_best(self.view.near_holders, _LAST)
 
     def _begin_turn(self, turn: _Turn | None) -> None:
         """A new home and the former one may have each other's lease, so a round may ask such a home once more."""
