@@ -193,7 +193,7 @@ class Answers:
             await self.refuse(subject, identity, age_seconds=answer.age_seconds)
             return
         if is_missing and self._is_deleted(subject):
-            await self.ledger.record_login(subject, identity)
+            await self.ledger.record_login(subject, identity, answer.age_seconds)
             return
         # It may have been granted before a restart, or under another name, such as that of a model's commit.
         version = subject.fixed or await authority.last_known(identity)

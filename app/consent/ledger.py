@@ -24,6 +24,7 @@ from app.consent.formats import (
 )
 from app.consent.grantees import GranteeNames
 from app.consent.holders import Holders
+from app.consent.list_files import now_ms
 from app.consent.records import Records
 from app.consent.rule import ANONYMOUS, Identity, Verdict, for_anybody, for_credential, is_refused, with_list
 from app.consent.subject import JUST_NOW, Asked, Subject, Version
@@ -253,8 +254,8 @@ class Ledger:
         """Record that upstream hides a repository from this node's credential with 404."""
         self._records.refusals.add(hidden_from(node_in(scope)), was_accepted=True)
 
-    async def record_login(self, subject: Subject[Any], identity: Identity) -> None:
-        """Record that upstream has answered a credential with 404 for a deleted image.
+    async def record_login(self, subject: Subject[Any], identity: Identity, age_seconds: float = 0.0) -> None:
+        """Record that upstream has answered a credential with 404 for a deleted image, `age_seconds` ago.
 
         If it is this node's, that ends a 401 or 403, because upstream may have nothing left with which to accept it.
         """
@@ -263,12 +264,14 @@ class Ledger:
         if not identity.is_lasting or hidden_from(node_in(scope)) in marks:
             return
         grantees = await self._names.of(subject, identity, is_accepted=True)
+        if age_seconds and marks.date_of(grantees.presented) >= now_ms() - round(age_seconds * 1000):
+            return  # The refusal is the newer answer.
         # Another node may have been refused with a 404 like this one. Only a holder's 404 shows the deletion.
         can_tell = grantees.presented in marks or self.holders.is_holder(scope)
         for grantee in grantees.current:
             marks.discard(mark_of(grantee, Reach.SCOPE, None))
         if can_tell and self.access_list(scope).refuses(grantees.presented):
-            self.holders.note_accepted(scope, Note.CLEARED, grantees.presented)
+            self.holders.note_accepted(scope, Note.CLEARED, grantees.presented, age_seconds=age_seconds)
 
     def record_public(self, scope: Name, *, age_seconds: float = 0.0) -> None:
         """Record that upstream has accepted an anonymous request, which was sent `age_seconds` ago."""

@@ -7,7 +7,7 @@ node's.
 import contextlib
 import logging
 import re
-from collections.abc import Awaitable, Container, Mapping, Sequence
+from collections.abc import Awaitable, Collection, Container, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
 from urllib.parse import urlencode, urlsplit
@@ -207,7 +207,7 @@ class Registry:
             if any(one.scheme == "bearer" for one in challenges(refusal.challenge)):
                 found = await self._read_hosts.get(location.registry)
                 if found is None or found.problems:
-                    raise UpstreamRefused(str(refusal), status=refusal.status) from refusal
+                    refusal.challenge = None
             raise
 
     async def _search(
@@ -245,7 +245,7 @@ class Registry:
         for host in postponed if min(map(_rank, outcomes.values())) >= 2 else ():
             if host != last and await is_final(host, budget):
                 return outcomes[host]
-        return min(outcomes.values(), key=_rank)
+        return _most_telling(outcomes.values())
 
     async def _hosts(self, location: _InRegistry) -> Sequence[RegistryHost]:
         """The hosts to ask for `location`; at least one.
@@ -426,6 +426,14 @@ def _has_failed(outcome: _Outcome, repeated: Container[int], host: RegistryHost)
     if isinstance(outcome, UpstreamUnavailable):
         return not isinstance(outcome, UpstreamUntrusted)
     return outcome[1].status >= 300 and outcome[1].status not in repeated
+
+
+def _most_telling(failures: Collection[_Outcome]) -> _Outcome:
+    """Of several errors of its kind, it is only as old as the newest."""
+    failure = min(failures, key=_rank)
+    if isinstance(failure, PeerdError):
+        failure.age_seconds = min(one.age_seconds for one in failures if isinstance(one, type(failure)))
+    return failure
 
 
 def _rank(failed: _Outcome) -> int:

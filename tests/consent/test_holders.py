@@ -33,6 +33,7 @@ from tests.consent.gates import (
     GatedNode,
     Gates,
     _Blob,
+    subject,
 )
 from tests.support.virtual_time import VirtualLoop
 
@@ -368,6 +369,20 @@ async def test_password_that_another_node_saw_refused_is_closed_until_upstream_a
         cluster.registry.failure = UpstreamDown("no connection")
         assert await pulls(await cluster.node(credential=MONDAY))
         cluster.registry.failure = None
+
+
+@pytest.mark.parametrize(("age_seconds", "is_refused"), [(0.5, False), (1.5, True)])
+def test_repeated_404_ends_only_an_earlier_refusal(tmp_path: Path, age_seconds: float, is_refused: bool) -> None:
+    async def play(cluster: Cluster) -> None:
+        holder = await cluster.holder(MONDAY)
+        assert await pulls(holder)
+        cluster.accept()
+        assert not await pulls(holder)
+        await asyncio.sleep(1)
+        await holder.ledger.record_login(subject(MANIFEST), MONDAY, age_seconds)
+        assert holder.copies.is_refused(IMAGE) is is_refused
+
+    in_cluster(play)(tmp_path)
 
 
 # Ready for whom
