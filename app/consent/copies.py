@@ -14,7 +14,7 @@ from app.consent.rule import ANONYMOUS, Identity, Standing, for_anybody
 from app.consent.subject import Subject, Version
 from app.content.digest import Digest
 from app.content.key import ContentKey
-from app.content.location import FileAtUrl, ManifestInRegistry
+from app.content.location import BlobInRegistry, FileAtUrl, ManifestInRegistry
 from app.content.names import Name
 from app.content.source import ManifestStat
 from app.errors import PeerdError
@@ -119,6 +119,13 @@ class Copies:
             return Closed("upstream has refused each credential that it had accepted")
         return Open(Audience.ACCEPTED)
 
+    async def ask_anonymously(self, part: BlobInRegistry | ManifestInRegistry) -> None:
+        """Have upstream say whether a part is public, although this node's credential may still have consent."""
+        if isinstance(part, ManifestInRegistry):
+            await self._gate.answers.ask_again(*self._requests.manifest(part), ANONYMOUS)
+        else:
+            await self._gate.answers.ask_again(*self._requests.blob(part), ANONYMOUS)
+
     async def _end_refusal(self, image: ManifestInRegistry, own: Subject[None], said: Said) -> None:
         """Another node may have seen this node's password refused. Only a later answer of upstream ends that."""
         await self._ledger.note_password(own, own.client)
@@ -191,12 +198,12 @@ class Copies:
         subject, _ = self._requests.file(location)
         return subject.client == ANONYMOUS and self.is_closed(subject.scope)
 
-    def may_be_public(self, image: ManifestInRegistry, parts: Iterable[Digest]) -> bool:
-        """Whether an image is public, but a part is not known to be. The anonymous request for it may have failed."""
+    def may_be_public(self, image: ManifestInRegistry, parts: Iterable[Digest]) -> list[Digest]:
+        """The parts that count as private, although upstream has refused no anonymous request in the repository."""
         scope = scope_of(image)
-        if self._ledger.record(scope).is_refused or not self._ledger.record(ContentKey(str(image.reference))).is_public:
-            return False
-        return self._policy.asks_anonymously_first and bool(self._private(scope, map(ContentKey.of_digest, parts)))
+        if self._ledger.record(scope).is_refused or not self._policy.asks_anonymously_first:
+            return []
+        return [part for part in parts if self._private(scope, [ContentKey.of_digest(part)])]
 
     async def is_token_refused(self, scope: Name, hub_url: str, token: str) -> bool:
         """Whether upstream's last answer to this node's token for a model, on any node, was a refusal."""

@@ -65,9 +65,8 @@ Then it looks at its copy of that version (`rules.Copy`), and takes the `rules.n
     DOUBTFUL    VERIFY     NOTHING           NOTHING           NOTHING
     SOUND       NOTHING    NOTHING           NOTHING           NOTHING
 
-A copy is UNCHECKED after a start, and DOUBTFUL after a failure, an outage or a refusal, or if only a part of it is
-known to be public. A DOWNLOAD uses peers too, but needs consent. After Refused it fails, except for an image that was
-public, which is still served by its digest.
+A copy is UNCHECKED after a start, and DOUBTFUL after a failure, an outage or a refusal. A DOWNLOAD uses peers too, but
+needs consent. After Refused it fails, except for an image that was public, which is still served by its digest.
 
 The goal is then *ready* by rule 4, or else *failed*; after Refused it is always failed. No failure ends a holding. So
 if an outage interrupts the download of a moved tag, the goal fails once, and is then ready with the old version.

@@ -85,9 +85,10 @@ def test_public_image_is_for_everybody_although_an_anonymous_request_got_no_answ
     world.origin.at(path, is_silent_once)
     (auth := tmp_path / "auth.json").write_text(json.dumps({"auths": {"reg.test": {"auth": ALICE.split()[1]}}}))
     (keep := tmp_path / "keep.json").write_text(json.dumps({"keep": ["reg.test/open/app:v1"]}))
-    options = ("--registry-auth", str(auth), "--keep-file", str(keep), "--keep-interval", "1s", "--consent-ttl", "0")
+    options = ("--registry-auth", str(auth), "--keep-file", str(keep), "--keep-interval", "1s")
     with local_node(tmp_path, *world.options, *options) as node:
-        wait_until(lambda: audiences(node), "ready for all clients", holds=["everybody"].__eq__, seconds=12)
+        wait_until(lambda: ready_versions(node), "keeping the image")
+        assert audiences(node) == ["everybody"]
 
 
 def test_token_loads_a_later_commit_during_a_maintenance(holder: LocalNode, world: World) -> None:

@@ -2,11 +2,13 @@
 
 import time
 from dataclasses import replace
+from functools import partial
 
 from app.consent.copies import Closed, Open, Said
 from app.consent.rule import Identity
 from app.consent.tags import Staleness
 from app.content.digest import Digest
+from app.content.location import BlobInRegistry
 from app.content.names import Name, Resolution
 from app.content.reference import ImageReference
 from app.errors import ContentUnknown, PeerdError
@@ -150,8 +152,7 @@ class KeptImage(KeptContent):
 
     async def needs_consent(self, held: Holding) -> bool:
         """See `KeptContent`."""
-        location = self._at(held.version).location
-        return self.is_refused() or self._copies.may_be_public(location, map(Digest.parse, held.parts))
+        return self.is_refused()
 
     async def verify(self, held: Holding, via: Via) -> bool:
         """The records of its parts may have been lost, and earlier releases kept less."""
@@ -167,6 +168,8 @@ class KeptImage(KeptContent):
 
     async def secure(self, held: Holding, answer: Answer, *, is_new: bool) -> Open | Closed:
         """See `KeptContent`."""
+        if isinstance(answer, Named):
+            await self._find_public_parts(held, is_new=is_new)
         is_irreplaceable = not isinstance(answer, Named) or self._list.is_irreplaceable(self.goal)
         is_newly_deleted = isinstance(answer, Deleted) and answer.is_news
         may_be_last = is_newly_deleted or (is_new and is_irreplaceable)
@@ -174,6 +177,22 @@ class KeptImage(KeptContent):
         return await self._copies.secure_copy(
             self._at(held.version).location, parts, _said_in(answer), may_be_last=may_be_last
         )
+
+    async def _find_public_parts(self, held: Holding, *, is_new: bool) -> None:
+        """If an anonymous request got no answer in time, the credential was used, and the part counts as private.
+
+        Some registries hide private images with 404. So the first manifest decides, and is tried only for a new copy.
+        """
+        image = self._at(held.version)
+        in_doubt = partial(self._copies.may_be_public, image.location, list(map(Digest.parse, held.parts)))
+        if is_new and image.digest in in_doubt():
+            await self._copies.ask_anonymously(image.location)
+        if not (parts := in_doubt()) or image.digest in parts:
+            return
+        planned = (one.location for one in await self._tools.puller.plan(self._job(image, Via.COPY)))
+        blobs = {blob.digest: blob for blob in planned if isinstance(blob, BlobInRegistry)}
+        for part in parts:
+            await self._copies.ask_anonymously(blobs.get(part) or self._at(str(part)).location)
 
 
 def _said_in(answer: Answer) -> Said:

@@ -91,6 +91,13 @@ EXAMPLES = {
         seed=256,
         asks_few=True,
     ),
+    "silent-home-delays-an-anonymous-request": _history(
+        _step("list", ALL, OPEN, EACH_POOL, 1, then=4),
+        _step("cut_off", HOLDER, then=4.05),
+        pools="yxy",
+        with_credential="ab",
+        seed=164576904,
+    ),
     "registry-sends-a-page": _history(_listed(CLOSED, "x"), _step("outage", PAGE, then=8), pools="xy", has_pages=True),
     "image-is-listed-during-a-page": _history(
         _step("pull", "c", "bob", CLOSED_INDEX, then=2),
