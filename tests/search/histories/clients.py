@@ -151,7 +151,7 @@ class Clients:
                 if set(got[user]) == {200}:
                     return
         message = f"{tag} is ready, but in an outage, pods at {machine.name} have got {got}"
-        has_page = any((machine.name, user) in self._upstream.pages_in_pauses for user in promise.users if user)
+        has_page = any((machine.name, user) in self._upstream.unjudged_pages for user in promise.users if user)
         self._world.excuse(Violation(promise.rule, message), promise.limit or first_of({Limit.UNJUDGED_PAGE: has_page}))
 
     async def try_refused(self, machine: Machine, user: str, tag: str) -> None:

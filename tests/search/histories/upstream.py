@@ -5,7 +5,7 @@ import hashlib
 import json
 import math
 import time
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 from dataclasses import dataclass, field
 from urllib.parse import parse_qs, urlsplit
 
@@ -101,13 +101,15 @@ class Upstream:
         closed_at: when each repository that is or was private has become so.
         outage_at: when an outage has last begun or ended.
         outage_ends: when each has ended.
-        pages_in_pauses: the nodes and users that have got a page while the robot paused after a 429, and nothing since.
+        unjudged_pages: the nodes and users that have got a page about which no holder could ask, and nothing since:
+            the robot paused after a 429, or the page was the hub's and `is_model_held` was false.
         lost: the parts that a cleanup has deleted.
         password: the number of the robot's newest one. The one before is valid too.
         fails_in_download: whether an outage begins with the next download of a blob or file.
     """
 
-    def __init__(self, refusal: int, *, has_tokens: bool) -> None:
+    def __init__(self, refusal: int, *, has_tokens: bool, is_model_held: Callable[[], bool]) -> None:
+        self._is_model_held = is_model_held
         self.has_tokens = has_tokens
         self.refusal = refusal
         self.tags: dict[str, Version] = {}
@@ -123,7 +125,7 @@ class Upstream:
         self.outage: str | None = None
         self.outage_at = -math.inf
         self.outage_ends: list[float] = []
-        self.pages_in_pauses: set[tuple[str, str | None]] = set()
+        self.unjudged_pages: set[tuple[str, str | None]] = set()
         self._robot_paused_until = -math.inf
         self.fails_in_download = False
         self.answers: list[Answered] = []
@@ -212,15 +214,16 @@ class Upstream:
         self.answers.append(said)
         self._answers_to.setdefault((said.user, said.repository), []).append(said)
         if said.status == 200:
-            self.pages_in_pauses.discard((said.node, said.user))
+            self.unjudged_pages.discard((said.node, said.user))
 
     def _failure(self, url: str, node: str | None, user: str | None) -> Reply:
         """A file can be a page itself, so the file server sends none."""
         if self.outage == "429" and user == ROBOT:
             self._robot_paused_until = time.monotonic() + PAUSE_SECONDS_MAX
         if self.outage == PAGE and node is not None and not url.startswith(FILES_URL):
-            if time.monotonic() < self._robot_paused_until:
-                self.pages_in_pauses.add((node, user))
+            has_no_holder = url.startswith(HUB_URL) and not self._is_model_held()
+            if has_no_holder or time.monotonic() < self._robot_paused_until:
+                self.unjudged_pages.add((node, user))
             return Reply(200, {"Content-Type": "text/html"}, PAGE_BYTES)
         return Reply(429 if self.outage == "429" else 502)
 

@@ -63,7 +63,7 @@ class World:
     """
 
     def __init__(self, history: History, folder: Path, counts: Counts, defects: list[str]) -> None:
-        self.upstream = Upstream(history.refusal, has_tokens=history.has_tokens)
+        self.upstream = Upstream(history.refusal, has_tokens=history.has_tokens, is_model_held=self._is_model_held)
         self._folder = folder
         self.counts = counts
         self._defects = defects
@@ -139,6 +139,9 @@ class World:
         self.kept.check()
         self.ready.check()
         self.holders.check()
+
+    def _is_model_held(self) -> bool:
+        return any(machine.process for machine in self.kept.copies(MODEL))
 
     def excuse(self, violation: Violation, limit: Limit | None) -> None:
         """Raise a violation, unless the manual states a limit for it."""
