@@ -114,7 +114,7 @@ class Fetcher:
                 job.check()
                 if not job.has_all_names:
                     raise NotCached("the hub's responses did not stay in the cache; free space, or select fewer files")
-                self._holdings.put(content.goal.id, self._holding_of(content, answer, job))
+                self._holdings.put(content.goal.id, await self._holding_of(content, answer, job))
 
     async def _parts(self, content: KeptContent, answer: Answer, via: Via) -> dict[str, int]:
         plan = await content.job(answer.version, via)
@@ -139,9 +139,9 @@ class Fetcher:
         helps = self._holdings.shortage(parts) is not None and self._holdings.shortage(parts, without=old) is None
         return old if helps and isinstance(answer, Named) and await content.is_at_upstream() else set()
 
-    def _holding_of(self, content: KeptContent, answer: Answer, job: PullJob) -> Holding:
+    async def _holding_of(self, content: KeptContent, answer: Answer, job: PullJob) -> Holding:
         got = SeenVersion(job.versions[0], _seen_at(answer))
-        names = {name: self._tools.access.dated(name, found) for name, found in job.names.items()}
+        names = {name: await self._tools.access.dated(name, found) for name, found in job.names.items()}
         return Holding(
             got.version,
             got.seen_at,

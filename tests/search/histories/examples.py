@@ -98,6 +98,17 @@ EXAMPLES = {
         with_credential="ab",
         seed=164576904,
     ),
+    "new-holder-of-a-file-has-cached-an-older-version": _history(
+        _step("list", ALL, FILE, "y", None, then=6),
+        _step("read_in_pod", "c", None, FILE, then=2.5),
+        _step("delete", FILE, then=2),
+        _step("push", FILE, then=4),
+        _step("delete", FILE, then=16),
+        _step("list", ALL, FILE, None, 1),
+        _step("outage", "refuses connections", then=15),
+        pools="xyx",
+        seed=392034648,
+    ),
     "registry-sends-a-page": _history(_listed(CLOSED, "x"), _step("outage", PAGE, then=8), pools="xy", has_pages=True),
     "image-is-listed-during-a-page": _history(
         _step("pull", "c", "bob", CLOSED_INDEX, then=2),
