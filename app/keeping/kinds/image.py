@@ -67,7 +67,8 @@ class KeptImage(KeptContent):
             return
         progress.checks += 1
         is_due = progress.checks % PARTS_INTERVALS == 0 and self._list.is_first_holder(self.goal)
-        if is_due or held.is_deleted or self._versions.is_deleted_somewhere(self._image, held):
+        is_unverified = progress.failures > 0 and not progress.is_checked  # A missing part may be the cause.
+        if is_due or is_unverified or held.is_deleted or self._versions.is_deleted_somewhere(self._image, held):
             await self._versions.check_parts(self._image, version)
 
     async def _without_upstream(self, progress: Progress, error: PeerdError) -> Answer:

@@ -109,6 +109,16 @@ EXAMPLES = {
         pools="xyx",
         seed=392034648,
     ),
+    "records-are-lost-after-a-cleanup": _history(
+        _step("pull", "d", None, OPEN, then=0.5),
+        _step("list", ALL, OPEN, None, None, then=6),
+        _step("lose", OPEN, "blobs", then=2),
+        _step("damage", ALL, "consent", CLOSED),
+        pools="xyyy",
+        with_credential="",
+        seed=392035377,
+        asks_few=True,
+    ),
     "registry-sends-a-page": _history(_listed(CLOSED, "x"), _step("outage", PAGE, then=8), pools="xy", has_pages=True),
     "image-is-listed-during-a-page": _history(
         _step("pull", "c", "bob", CLOSED_INDEX, then=2),
