@@ -67,7 +67,8 @@ class Progress:
         given = [one for one in self._upstream.answers if one.status == 200 and one.repository == image.repository]
         recorded = [one for one in given if self._world.machines[one.node].has_recorded(one.number)]
         holders = [one for one in self._machines if self._world.ready.was_ready(one, image)]
-        has_record = self._shows_readers(recorded, image) or any(not one.has_lost_records for one in holders)
+        is_on_record = self._shows_readers(recorded, image) and self._covers_layers(recorded, image)
+        has_record = is_on_record or any(not one.has_lost_records for one in holders)
         is_public = image.repository not in self._upstream.once_private
         able = [one for one in self._machines if one.has_had_access(image)]
         return first_of(
@@ -88,6 +89,12 @@ class Progress:
         lasting = (one for one in given if one.user in (None, ROBOT) or self._is_password(one.user))
         accepted = {one.reference for one in lasting if self._world.images.is_vouched_for(one)}
         return any(parts.keys() <= accepted for parts in image.by_platform.values())
+
+    def _covers_layers(self, recorded: list[Answered], image: Version) -> bool:
+        """A manifest can list any digest. So its record counts for the other parts only if a containerd has them."""
+        is_pulled = any(stored == image for one in self._machines for stored, _ in one.containerd.stored.values())
+        references = {one.reference for one in recorded}
+        return is_pulled or any(parts.keys() <= references for parts in image.by_platform.values())
 
     def _is_password(self, user: str) -> bool:
         return is_lasting(user) and not self._upstream.has_tokens
