@@ -126,6 +126,11 @@ class Copies:
         else:
             await self._gate.answers.ask_again(*self._requests.blob(part), ANONYMOUS)
 
+    async def note_accepted(self, image: ManifestInRegistry) -> None:
+        """Upstream has just shown this node an image. If its credential counts as refused, ask for consent again."""
+        if self.is_refused(image) and (own := await self._as_node(image)) is not None:
+            await self._end_refusal(image, own, Said.CONTENT)
+
     async def _end_refusal(self, image: ManifestInRegistry, own: Subject[None], said: Said) -> None:
         """Another node may have seen this node's password refused. Only a later answer of upstream ends that."""
         await self._ledger.note_password(own, own.client)

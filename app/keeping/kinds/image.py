@@ -125,7 +125,9 @@ class KeptImage(KeptContent):
         return identity.is_lasting
 
     async def _probe_all(self) -> None:
-        await self._versions.check_parts(self._image, await self.probe())
+        version = await self.probe()
+        await self._versions.check_parts(self._image, version)
+        await self._copies.note_accepted(self._at(version).location)  # If it gives its copy up, it asks no more.
 
     # Downloading
 

@@ -119,6 +119,16 @@ EXAMPLES = {
         seed=392035377,
         asks_few=True,
     ),
+    "refused-holder-gives-way-after-logins-work-again": _history(
+        _step("list", ALL, CLOSED, None, 1, then=10.5),
+        _step("outage", LOGINS_FAIL, then=20.5),
+        _step("outage", None, then=5.5),
+        _step("fill", ALL, "below the reserve", then=3),
+        _step("free", ALL, then=2),
+        pools="yxy",
+        has_two_platforms=True,
+        seed=495045348,
+    ),
     "registry-sends-a-page": _history(_listed(CLOSED, "x"), _step("outage", PAGE, then=8), pools="xy", has_pages=True),
     "image-is-listed-during-a-page": _history(
         _step("pull", "c", "bob", CLOSED_INDEX, then=2),
