@@ -185,8 +185,12 @@ class Hub:
     # Consent to a repository
 
     async def _repository(self, target: Target, authorization: str | None) -> Repository | None:
-        """As `_open`, for a client: it waits briefly for a new listing, and not at all if its response is known."""
-        if not target.is_refs and self.memory.knows_only_response(target, has_token=authorization is not None):
+        """As `_open`, for a client: it waits briefly for a new listing, and not at all if its response is known.
+
+        Kept access is that to the repository. Its holders have the listing, even if this node has forgotten its name.
+        """
+        may_skip = not (target.is_refs or self._scope(target) in self._gate.kept.scopes())
+        if may_skip and self.memory.knows_only_response(target, has_token=authorization is not None):
             return None
         return await self._open(target.description if target.is_refs else target, authorization, LISTING_SECONDS)
 
