@@ -129,6 +129,17 @@ EXAMPLES = {
         has_two_platforms=True,
         seed=495045348,
     ),
+    "holder-forgets-the-name-of-a-listing": _history(
+        _step("read", "c", "alice", FILE, then=1),
+        _step("list", ALL, FILE, None, 1, then=6.5),
+        _step("delete", FILE, then=0.05),
+        _step("list", ALL, MODEL, None, None, then=6.5),
+        _step("make_private", repository_of(MODEL), then=5),
+        _step("pull", "c", None, MODEL, then=0.5),
+        pools="yxy",
+        has_small_tables=True,
+        seed=748699,
+    ),
     "registry-sends-a-page": _history(_listed(CLOSED, "x"), _step("outage", PAGE, then=8), pools="xy", has_pages=True),
     "image-is-listed-during-a-page": _history(
         _step("pull", "c", "bob", CLOSED_INDEX, then=2),
