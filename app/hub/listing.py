@@ -62,6 +62,10 @@ class ListedFile:
                 return cls(path, size, oid if _ID.fullmatch(oid) else None, None)
         raise ValueError("a file has no path or no size")
 
+    def contradicts(self, response: HubResponse) -> bool:
+        """Whether a response describes other bytes. A node without the listing may have taken a page for the file."""
+        return self.etag is not None and response.status == 200 and response.size not in (None, self.size)
+
     def git_hash(self) -> "_Hash":
         """A hash that equals the `etag` of a small file after it was updated with the file's bytes."""
         return hashlib.sha1(b"blob %d\0" % self.size, usedforsecurity=False)

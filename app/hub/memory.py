@@ -224,7 +224,8 @@ class HubMemory:
         """The response for a target at a commit. `listed` saves a request for a small file."""
         for delegate in (self._delegate, NoDelegate()):
             found = await self._response(target, credential, delegate, listed)
-            if (stored := await self._read(found, is_private=credential is not None)) is not None:
+            stored = await self._read(found, is_private=credential is not None)
+            if stored is not None and not (listed and listed.contradicts(stored.response)):
                 return stored, found
             await self._resolver.expire(self._name("response", target, is_private=credential is not None))
         raise UpstreamUnavailable(f"the response for {str(target).partition('?')[0]} does not stay in the cache")
@@ -278,7 +279,7 @@ class HubMemory:
     ) -> HubResponse:
         """If the hub's response includes the file's bytes, they are stored in the cache."""
         known = await self._read(self._resolver.remembered(name), is_private=credential is not None)
-        if listed is not None and listed.etag is not None and known is None:
+        if listed is not None and listed.etag is not None and (known is None or listed.contradicts(known.response)):
             response, data = await self._source.small_file(target, credential, listed.etag, listed.size)
         else:
             response, data = await self._source.file(target, credential, known.response if known else None)

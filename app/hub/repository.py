@@ -50,7 +50,8 @@ class Repository:
         target = target.at(self.version.target.revision).file(listed.path)
         if listed.etag is not None and (listed.digest is not None or listed.size > BODY_BYTES_MAX):
             return self._file(target, HubResponse.of_file(target.revision, listed.etag, listed.size, listed.digest))
-        if (known := await self.memory.last_response(target, is_private=self.version.is_private)) is not None:
+        known = await self.memory.last_response(target, is_private=self.version.is_private)
+        if known is not None and not listed.contradicts(known[0].response):
             file = self._small_file(target, known[0].response, listed)
             # One node's word is not enough while the hub can be asked.
             if not self.version.is_current or (listed.etag is not None and await self.files.is_listed(file, listed)):

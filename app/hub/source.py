@@ -22,6 +22,7 @@ _OF_BODY = ("Accept-Ranges", "Content-Encoding", "Content-Range", "ETag", "Last-
 _OF_BUCKETS = ("Link", "X-File-Mode", "X-Linked-Size", "X-Xet-Hash", "X-Xet-Refresh-Route")
 """Clients download the files of buckets only by Xet."""
 
+_PAGE_ENDINGS = (".html", ".htm")
 _ABOUT_REPOSITORIES = ("api/models", "api/datasets", "api/spaces", "api/kernels")
 _EDITED_BYTES_MAX = 1 << 20
 
@@ -152,9 +153,11 @@ class HubSource:
             raise HubRefused(response)
         etag = _etag(answer.headers)
         size = _size(answer.headers)
-        is_page = response.headers.get("content-type", "").startswith("text/html")
-        if is_page and "X-Repo-Commit" not in answer.headers and known and known.status == 200 and size != known.size:
-            raise SourceLied(f"{self.url}/{target} has become a page, although a commit never changes")
+        if response.headers.get("content-type", "").startswith("text/html") and "X-Repo-Commit" not in answer.headers:
+            if not target.path.lower().endswith(_PAGE_ENDINGS):
+                raise SourceLied(f"{self.url}/{target} is answered with a page instead of the file")
+            if known and known.status == 200 and size != known.size:
+                raise SourceLied(f"{self.url}/{target} has become a page, although a commit never changes")
         # A mirror may pass on the ETag of the hub's storage, which looks like a SHA-256 but is another hash.
         if "X-Linked-Etag" in answer.headers and _SHA256.fullmatch(etag):
             return HubResponse.of_file(target.revision, etag, size, Digest("sha256", etag)), None

@@ -16,22 +16,28 @@ from tests.support.virtual_time import in_virtual_time
 COMMIT, FILE = "c" * 40, b"<html>A demo</html>"
 
 
-async def file_after(page: bytes) -> bytes | None:
-    """The bytes of a file that was FILE before, if the hub now answers each request with a page."""
+async def file_after(page: bytes, path: str = "index.html", *, is_known: bool = True) -> bytes | None:
+    """The bytes of a file that is FILE, if the hub now answers each request with a page."""
 
     async def ask(method: str, *_: object) -> Answer:
         headers = Headers([(b"Content-Type", b"text/html"), (b"Content-Length", b"%d" % len(page))])
         return Answer(200, headers, page if method == "GET" else b"")
 
     source = HubSource("https://hub.test", SimpleNamespace(ask=ask))
-    known = HubResponse.of_file(COMMIT, "1", len(FILE), Digest.of(FILE))
-    return (await source.file(parse_target(f"org/model/resolve/{COMMIT}/index.html"), None, known))[1]
+    known = HubResponse.of_file(COMMIT, "1", len(FILE), Digest.of(FILE)) if is_known else None
+    return (await source.file(parse_target(f"org/model/resolve/{COMMIT}/{path}"), None, known))[1]
 
 
 @in_virtual_time
 async def test_maintenance_page_does_not_replace_a_file_of_a_commit() -> None:
     with pytest.raises(SourceLied, match="has become a page"):
         await file_after(b"<html>Maintenance</html>")
+
+
+@in_virtual_time
+async def test_maintenance_page_is_not_taken_for_a_file_that_no_node_knows() -> None:
+    with pytest.raises(SourceLied, match="a page instead of the file"):
+        await file_after(b"<html>Maintenance</html>", "config.json", is_known=False)
 
 
 @in_virtual_time
