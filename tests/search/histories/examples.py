@@ -140,6 +140,15 @@ EXAMPLES = {
         has_small_tables=True,
         seed=748699,
     ),
+    "page-interrupts-the-first-copy-of-a-model": _history(
+        _step("delete", MODEL),
+        _step("list", ALL, MODEL, None, 2, then=5),
+        _step("push_and_fail", MODEL),
+        _step("outage", PAGE, then=8),
+        NO_OUTAGE,
+        pools="xxxx",
+        with_credential="ab",
+    ),
     "registry-sends-a-page": _history(_listed(CLOSED, "x"), _step("outage", PAGE, then=8), pools="xy", has_pages=True),
     "image-is-listed-during-a-page": _history(
         _step("pull", "c", "bob", CLOSED_INDEX, then=2),
