@@ -132,6 +132,8 @@ def test_cached_content_is_served_while_hub_fails(hub: Hub, node: Node, status: 
         ]
     finally:
         hub.failing = None
+    hub.repository(f"org/after-{status}").push({"a.txt": b"a"})
+    node.program.wait_until(lambda: node.ask(f"/hf/org/after-{status}/resolve/main/a.txt").body == b"a", "asking again")
 
 
 def test_other_reads_are_forwarded_with_token(hub: Hub, node: Node) -> None:
