@@ -27,6 +27,8 @@ from tests.search.histories.rules.limits import Limit
 LONG_RUN = 2000
 """So many histories have each kind of content, outage and client together."""
 
+PROGRESS_EVERY = 50
+
 
 def parsed_arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="python -m tests.search.histories", description="Plays generated histories.")
@@ -151,6 +153,8 @@ def main() -> int:
             count += 1
             histories.update(counts.keys())
             times.update(counts)
+            if count % PROGRESS_EVERY == 0:
+                print(f"played {count} from seed {arguments.seed} in {time.monotonic() - began:.0f} s", file=sys.stderr)
             if report is not None:
                 print(report, flush=True)
                 if (violations := violations + 1) == arguments.violations:
