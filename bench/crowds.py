@@ -165,7 +165,11 @@ def measure(case: Case, program: Path | None, half: Path | None, probe: Probe) -
             stack.enter_context(on_one_core())
         connect = partial(Wire, "127.0.0.1", probe.port)
         probes = stack.enter_context(probing(probe, [partial(host.inside, connect) for host in world.hosts.values()]))
-        return Measured(crowd(world, pull(world, image), pids, others), probes)
+        try:
+            return Measured(crowd(world, pull(world, image), pids, others), probes)
+        except RuntimeError as error:
+            failed = max(one.most_failures_in_a_row for one in probes)
+            raise RuntimeError(f"{error}; failed probes in a row: {failed}") from error
 
 
 @contextmanager
