@@ -1,10 +1,15 @@
 """With the secret in a pull token, peerd logs in where and when containerd would."""
 
+import pickle
+from time import monotonic
+
 import pytest
 
 from app.content.pull_token import PullToken
 from app.errors import UpstreamRefused
+from app.upstream.auth.logins import Login, LoginMemory
 from app.upstream.config import UpstreamConfig
+from tests.upstream.conversation import response
 from tests.upstream.registry import Registry, TokenServer, basic, blob
 
 NAME, SECRET = "example.local", basic("pod")
@@ -44,3 +49,24 @@ async def test_replacement_of_a_registry_gets_no_secret(open_source, serve) -> N
     with pytest.raises(UpstreamRefused):
         await source.stat(blob("docker.io", authorization=f"Bearer {PullToken('1', 'docker.io', SECRET).text}"))
     assert {one.authorization for one in store.asked} == {None}
+
+
+@pytest.mark.parametrize("expires_in", [900, None])
+async def test_long_pull_needs_the_token_server_only_once(with_tokens, time, expires_in: int | None) -> None:
+    tokens = TokenServer(SECRET, expires_in)
+    source, _, _ = await with_tokens(tokens, Registry(accepts={"Bearer token-1"}))
+    first = await source.stat(FIRST)
+    tokens.answer = response(500)
+    time.now += 800
+    assert (await source.stat(FIRST)).size == first.size
+    assert len(tokens.asked) == 1
+
+
+async def test_memory_has_neither_the_token_of_a_pull_nor_its_key() -> None:
+    memory = LoginMemory(monotonic)
+    login = Login("Bearer of-the-pull", 1, 3600, 0)
+    memory.put("pull", "Bearer the-key", login)
+    memory.put("anonymous", None, Login("Bearer for-anybody", 1, 3600, 0))
+    assert memory.get("pull", "Bearer the-key") == login
+    dump = pickle.dumps([dict(table) for table in vars(memory).values()])
+    assert [one in dump for one in (b"for-anybody", b"of-the-pull", b"the-key")] == [True, False, False]
