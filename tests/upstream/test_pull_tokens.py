@@ -9,8 +9,8 @@ from app.content.pull_token import PullToken
 from app.errors import UpstreamRefused
 from app.upstream.auth.logins import Login, LoginMemory
 from app.upstream.config import UpstreamConfig
-from tests.upstream.conversation import response
-from tests.upstream.registry import Registry, TokenServer, basic, blob
+from tests.upstream.conversation import Asked, Wire, response
+from tests.upstream.registry import BLOB, Registry, TokenServer, basic, blob
 
 NAME, SECRET = "example.local", basic("pod")
 FIRST, SECOND = (blob(NAME, authorization=f"Bearer {PullToken(nonce, NAME, SECRET).text}") for nonce in "12")
@@ -70,3 +70,17 @@ async def test_memory_has_neither_the_token_of_a_pull_nor_its_key() -> None:
     assert memory.get("pull", "Bearer the-key") == login
     dump = pickle.dumps([dict(table) for table in vars(memory).values()])
     assert [one in dump for one in (b"for-anybody", b"of-the-pull", b"the-key")] == [True, False, False]
+
+
+@pytest.mark.parametrize("status", [400, 404, 405])
+async def test_token_server_that_takes_only_forms(with_tokens, status: int) -> None:
+    async def tokens(asked: Asked, wire: Wire) -> None:
+        is_valid = {b"grant_type=password", b"username=pod", b"password=password"} <= set(asked.body.split(b"&"))
+        await wire.send(response(200, b'{"access_token": "valid"}') if is_valid else response(status))
+
+    registry = Registry(accepts={"Bearer valid"})
+    source, _, _ = await with_tokens(tokens, registry)
+    with pytest.raises(UpstreamRefused) as refusal:
+        await source.stat(blob(NAME))
+    assert refusal.value.challenge == registry.challenge
+    assert (await source.stat(FIRST)).size == len(BLOB)

@@ -62,6 +62,8 @@ _TOKEN_BYTES_MAX = 256 * 1024
 _LOOKUPS_MAX = 2
 # distribution-spec, "Pull". No segment has an escape or begins with a dot, so a server cannot take it for another path.
 _PULL = re.compile(r"/v2(?:/\w[\w.-]*)+/(?:blobs|manifests)/\w[\w.:-]*(?:\?.*)?", re.ASCII)
+# What a token server that takes only OAuth2's forms responds to a GET.
+_MAY_NEED_POST = (400, 404, 405)
 _FORM = {"Content-Type": "application/x-www-form-urlencoded"}
 _URL = re.compile(r"([a-z][a-z0-9+.-]*:/)?/", re.IGNORECASE)
 
@@ -276,24 +278,38 @@ class Tokens:
             "service": challenge.parameters.get("service", ""),
             "scope": challenge.parameters.get("scope") or f"repository:{scope.url.repository}:pull",
         }
-        send = partial(self._client.send, body_bytes_max=_TOKEN_BYTES_MAX)
         if credential is not None and credential.identity_token is not None:
-            form = {"grant_type": "refresh_token", "client_id": "peerd", "refresh_token": credential.identity_token}
-            # Not through `ask`, because a form with a credential must not follow redirects.
-            post = partial(send, "POST", headers=_FORM, content=urlencode(form | wanted).encode())
-            answer = await budget.send(Hop(realm), post)
+            grant = {"grant_type": "refresh_token", "refresh_token": credential.identity_token}
+            answer = await self._post(realm, grant | wanted, budget)
         else:
-            query = urlencode({name: value for name, value in wanted.items() if value}, quote_via=quote)
-            url = replace(realm, target=f"{realm.target}{'&' if '?' in realm.target else '?'}{query}")
-            hop = Hop(url, credential.basic if credential else None)
-            _, answer = await ask(hop, partial(send, "GET", headers={}), guard=self._guard, budget=budget)
-        if answer.status in (400, 404):
-            # An expired identity token is a 400 (RFC 6749, section 5.2). Neither status is about the image.
+            answer = await self._get(realm, wanted, credential, budget)
+            # containerd tries both methods too. It begins with POST, and so fails two logins with a wrong password.
+            if scope.pull_token and credential is not None and answer.status in _MAY_NEED_POST:
+                grant = {"grant_type": "password", "username": credential.username, "password": credential.password}
+                posted = await self._post(realm, grant | wanted, budget)
+                answer = answer if posted.status == 405 else posted
+        if answer.status in (400, 404) or (credential is None and answer.status in _MAY_NEED_POST):
+            # An expired identity token is a 400 (RFC 6749, section 5.2). None of these statuses is about the image.
             raise UpstreamRefused(f"{realm.origin} answers {answer.status} to a request for a token", status=401)
         if answer.status != 200:
             raise failure(answer, f"a token from {realm.origin}")
         # containerd uses a token without a stated lifetime until the registry rejects it.
         return _token_of(answer, realm, _EXPIRES_SECONDS_MAX if scope.pull_token else _EXPIRES_SECONDS)
+
+    async def _get(
+        self, realm: UpstreamUrl, wanted: dict[str, str], credential: Credential | None, budget: RetryBudget
+    ) -> Answer:
+        query = urlencode({name: value for name, value in wanted.items() if value}, quote_via=quote)
+        url = replace(realm, target=f"{realm.target}{'&' if '?' in realm.target else '?'}{query}")
+        get = partial(self._client.send, "GET", headers={}, body_bytes_max=_TOKEN_BYTES_MAX)
+        _, answer = await ask(Hop(url, credential.basic if credential else None), get, guard=self._guard, budget=budget)
+        return answer
+
+    async def _post(self, realm: UpstreamUrl, form: dict[str, str], budget: RetryBudget) -> Answer:
+        """Not through `ask`, because a form with a credential must not follow redirects."""
+        content = urlencode({**form, "client_id": "peerd"}, errors="surrogateescape").encode()
+        post = partial(self._client.send, "POST", headers=_FORM, content=content, body_bytes_max=_TOKEN_BYTES_MAX)
+        return await budget.send(Hop(realm), post)
 
     def _realm(self, scope: LoginScope, challenge: Challenge, credential: Credential | None) -> UpstreamUrl:
         realm = self._guard.redirected(scope.url, challenge.parameters["realm"], by_registry=scope.registry is not None)
