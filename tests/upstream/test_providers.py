@@ -166,6 +166,7 @@ class TestRuns:
         [
             pytest.param("echo s3cret; echo s3cret >&2; exit 3", "fails with exit status 3", id="status"),
             pytest.param("echo s3cret", "prints no CredentialProviderResponse", id="text"),
+            pytest.param("yes s3cret | head -c 9000000; sleep 600", "prints more than 262144 bytes", id="flood"),
             pytest.param(f"echo '{response({}, cacheKeyType='s3cret')}'", "cacheKeyType", id="key type"),
             pytest.param(f"echo '{response({}, apiVersion='s3cret')}'", "apiVersion is not", id="version"),
         ],

@@ -1,10 +1,15 @@
 """Runs a program that prints a password: a credential helper, or a plugin of the kubelet."""
 
 import os
+import select
 import signal
+import time
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from subprocess import DEVNULL, PIPE, Popen, TimeoutExpired
+from typing import IO, cast
+
+_OUTPUT_BYTES_MAX = 256 * 1024
 
 
 class ProgramFailed(Exception):
@@ -22,7 +27,13 @@ def output_of(command: Sequence[str], request: bytes, variables: Mapping[str, st
     """
     try:
         process = Popen(  # noqa: S603 -- the operator's own file names it
-            command, stdin=PIPE, stdout=PIPE, stderr=DEVNULL, env={**os.environ, **variables}, process_group=0
+            command,
+            bufsize=0,
+            stdin=PIPE,
+            stdout=PIPE,
+            stderr=DEVNULL,
+            env={**os.environ, **variables},
+            process_group=0,
         )
     except OSError as error:
         raise ProgramFailed(f"cannot be run: {error.strerror}") from None
@@ -30,13 +41,35 @@ def output_of(command: Sequence[str], request: bytes, variables: Mapping[str, st
         raise ProgramFailed("cannot be run: an argument or an environment variable is invalid") from None
     with process:
         try:
-            output, _ = process.communicate(request, seconds_max)
+            output = _communicate(process, request, seconds_max)
+        except ProgramFailed:
+            _kill_group(process)
+            raise
         except TimeoutExpired:
             _kill_group(process)
             raise ProgramFailed(f"does not finish within {seconds_max:g} s") from None
     if process.returncode != 0:
         raise ProgramFailed(f"fails with exit status {process.returncode}", output)
     return output
+
+
+def _communicate(process: Popen[bytes], request: bytes, seconds_max: float) -> bytes:
+    """Like `Popen.communicate`, which has no limit for the output. A request is one name, and fits into the pipe."""
+    stdin, stdout = cast("tuple[IO[bytes], IO[bytes]]", (process.stdin, process.stdout))
+    deadline = time.monotonic() + seconds_max
+    with suppress(BrokenPipeError), stdin:
+        stdin.write(request)
+    readable = select.poll()
+    readable.register(stdout, select.POLLIN)
+    output = b""
+    while len(output) <= _OUTPUT_BYTES_MAX:
+        if not readable.poll(max(deadline - time.monotonic(), 0) * 1000):
+            raise TimeoutExpired(process.args, seconds_max)
+        if not (more := stdout.read(_OUTPUT_BYTES_MAX)):
+            process.wait(deadline - time.monotonic())
+            return output
+        output += more
+    raise ProgramFailed(f"prints more than {_OUTPUT_BYTES_MAX} bytes")
 
 
 def _kill_group(process: Popen[bytes]) -> None:
