@@ -71,6 +71,14 @@ def test_most_specific_password_comes_first(image: str, passwords: str) -> None:
     assert [one.password for one in credentials_for(image, responses)] == list(passwords)
 
 
+@pytest.mark.parametrize(
+    ("text", "seconds"),
+    [("0", 0), ("500ns", 5e-7), ("1us2\u00b5s3\u03bcs", 6e-6), ("1m5ms", 60.005), ("+.5h", 1800), ("-1m1.s", -61)],
+)
+def test_durations(text: str, seconds: float) -> None:
+    assert Response.parse(response({}, cacheDuration=text).encode()).cache_duration == pytest.approx(seconds)
+
+
 class TestConfiguration:
     YAML = f"""\
 kind: CredentialProviderConfig

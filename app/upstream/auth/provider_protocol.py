@@ -16,16 +16,21 @@ from pydantic import BaseModel, BeforeValidator, ConfigDict, Field, ValidationEr
 from pydantic.alias_generators import to_camel
 
 from app import docker_hub
-from app.settings.values import parse_duration
 from app.upstream.auth.credentials import Credential
 
 _DOCKER_HUB_KEY = "index.docker.io"
+# Go's `time.ParseDuration`, which takes both the micro sign and the Greek letter.
+_UNIT_SECONDS = {"ns": 1e-9, "us": 1e-6, "\u00b5s": 1e-6, "\u03bcs": 1e-6, "ms": 1e-3, "s": 1.0, "m": 60.0, "h": 3600.0}
+_DURATION_TERM = rf"([0-9]+(?:\.[0-9]*)?|\.[0-9]+)({'|'.join(_UNIT_SECONDS)})"
 
 
 def _seconds(duration: object) -> float:
     """Parse a duration of Go. A plugin that subtracts a margin from the expiry may print a negative one."""
     text = str(duration)
-    return -parse_duration(text[1:]) if text.startswith("-") else parse_duration(text)
+    if not re.fullmatch(f"[-+]?(0|({_DURATION_TERM})+)", text):
+        raise ValueError("is not a duration")
+    seconds = sum(float(number) * _UNIT_SECONDS[unit] for number, unit in re.findall(_DURATION_TERM, text))
+    return -seconds if text.startswith("-") else seconds
 
 
 _Seconds = Annotated[float, BeforeValidator(_seconds)]
