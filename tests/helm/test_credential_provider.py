@@ -39,5 +39,15 @@ def test_mounts(value: object, paths: dict[str, str]) -> None:
     assert [options[f"PEERD_CREDENTIAL_PROVIDER_{name}"] for name in ("CONFIG", "BIN_DIR")] == [config, PLUGINS]
 
 
+def test_pod_needs_no_plugin_directory_in_a_read_only_usr() -> None:
+    value = {"config": "/usr/libexec/kubelet/plugins/config.json", "binDir": "/usr/libexec/kubelet/plugins/"}
+    documents = render({"peerd": {"upstream": {"credentialProvider": value}}})
+    of_pod = volumes(peerd_of(documents)["spec"]["template"]["spec"])
+    assert [one["hostPath"]["path"] for name, one in of_pod.items() if "provider" in name] == ["/usr/libexec"]
+    options = environment(documents)
+    assert options["PEERD_CREDENTIAL_PROVIDER_BIN_DIR"] == f"{PLUGINS}/kubelet/plugins"
+    assert options["PEERD_CREDENTIAL_PROVIDER_CONFIG"] == f"{PLUGINS}/kubelet/plugins/config.json"
+
+
 def test_it_is_off_by_default(rendered: Rendered) -> None:
     assert "provider" not in str(peerd_of(rendered("defaults"))).lower()
