@@ -9,6 +9,7 @@ PeerdError
 │   └── RangesUnsupported           the source can only be read from the beginning
 ├── ContentError                no source can help
 │   ├── ContentUnknown              neither upstream nor a peer has it (404)
+│   │   └── UnknownWithoutLogin         the node's credential provider had no current password
 │   ├── ContentChanged              upstream has a new version, so the started response cannot be completed
 │   ├── DigestMismatch              the complete content does not match its digest
 │   ├── NotCached                   no room for a download
@@ -77,6 +78,10 @@ class ContentError(PeerdError):
 
 class ContentUnknown(ContentError):
     """Upstream answers 404, and no peer has the content."""
+
+
+class UnknownWithoutLogin(ContentUnknown):
+    """Some registries hide private content with 404. Like `NodeNotLoggedIn`, it does not count against the node."""
 
 
 class ContentChanged(ContentError):

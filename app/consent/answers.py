@@ -20,6 +20,7 @@ from app.errors import (
     NodeNotLoggedIn,
     PeerdError,
     SourceLied,
+    UnknownWithoutLogin,
     UpstreamDown,
     UpstreamRefused,
     UpstreamRejected,
@@ -203,6 +204,10 @@ class Answers:
         """Record that upstream has not accepted a credential. `reach_of` its answer says which grants stop counting."""
         if identity == ANONYMOUS:
             return
+        if isinstance(answer, UnknownWithoutLogin):
+            if subject.fixed is not None and not self._is_deleted(subject):
+                await self._ask_holder(subject, identity, subject.fixed)  # It may be a deletion all the same.
+            return
         answered = Answered.ago(answer.age_seconds)
         reach = reach_of(answer)
         is_missing = reach is Reach.CONTENT_UNLESS_DELETED
@@ -224,15 +229,20 @@ class Answers:
         self, subject: Subject[T], identity: Identity, version: Version[T], answer: PeerdError, answered: Answered
     ) -> None:
         """Have a holder find out whether a 404 is a refusal."""
-        if not isinstance(subject.location, BlobInRegistry | ManifestInRegistry):
+        if (is_at_upstream := await self._ask_holder(subject, identity, version)) is None:
             return
-        if not await self.fallbacks.was_granted(subject, identity, version):
-            return  # Clients can make up any number of requests.
-        is_at_upstream = await self.kept.is_at_upstream(subject.location)
         if is_at_upstream and identity.is_lasting:
             self.ledger.record_hidden(subject.scope)
         reach = reach_of(answer, is_at_upstream=is_at_upstream)
         await self.refuse(subject, identity, answered, reach, version.key)
+
+    async def _ask_holder(self, subject: Subject[T], identity: Identity, version: Version[T]) -> bool | None:
+        """Whether upstream gives a holder what an identity has got 404 for; None if no holder is to be asked."""
+        if not isinstance(subject.location, BlobInRegistry | ManifestInRegistry):
+            return None
+        if not await self.fallbacks.was_granted(subject, identity, version):
+            return None  # Clients can make up any number of requests.
+        return await self.kept.is_at_upstream(subject.location)
 
     def _is_deleted(self, subject: Subject[Any]) -> bool:
         return subject.key is not None and self.kept.is_deleted(subject.key, subject.scope)

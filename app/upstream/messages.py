@@ -4,7 +4,15 @@ import re
 from collections.abc import Awaitable, Callable, Hashable, Mapping
 from dataclasses import dataclass, field
 
-from app.errors import ContentUnknown, PeerdError, UpstreamDown, UpstreamRefused, UpstreamRejected, UpstreamUnavailable
+from app.errors import (
+    ContentUnknown,
+    PeerdError,
+    UnknownWithoutLogin,
+    UpstreamDown,
+    UpstreamRefused,
+    UpstreamRejected,
+    UpstreamUnavailable,
+)
 from app.upstream.policy.url import UpstreamUrl
 
 # Statuses about a proxy, the connection or the load.
@@ -56,11 +64,13 @@ class Answer:
         status: of the final response, not of an interim one.
         headers: case-insensitive.
         body: None if it was not requested, or is longer than the limit.
+        lacked_login: whether the node's credential provider had no current password for the request.
     """
 
     status: int
     headers: Mapping[str, str] = field(repr=False)
     body: bytes | None = field(default=None, repr=False)
+    lacked_login: bool = False
 
 
 Send = Callable[[Hop], Awaitable[Answer]]
@@ -79,7 +89,8 @@ def failure(answer: Answer, what: str) -> PeerdError:
             challenge = answer.headers.get("WWW-Authenticate")
             return UpstreamRefused(refusal_text(answer, what), status=status, challenge=challenge)
         case 404 | 410 as status:
-            return ContentUnknown(f"upstream answers {status} for {what}: not found")
+            kind = UnknownWithoutLogin if answer.lacked_login else ContentUnknown
+            return kind(f"upstream answers {status} for {what}: not found")
         case status if status >= 500:
             return UpstreamDown(refusal_text(answer, what))
         case status if status >= 400 and status not in _NOT_ABOUT_THE_REQUEST:

@@ -390,12 +390,14 @@ class Registry:
         scope = LoginScope(
             location.registry, url, repository, location.authorization, client_only, provided.credentials
         )
+        has_login = provided.are_current or bool(url.headers) or await self._tokens.has_entry(scope)
         try:
-            return await self._ask_in_turn(location, scope, send, budget)
+            hop, answer = await self._ask_in_turn(location, scope, send, budget)
         except UpstreamRefused as refusal:
-            if provided.are_current or url.headers or await self._tokens.has_entry(scope):
+            if has_login:
                 raise
             raise NodeNotLoggedIn.after(refusal) from refusal
+        return hop, answer if has_login else replace(answer, lacked_login=True)
 
     async def _ask_in_turn(
         self, location: _InRegistry, scope: LoginScope, send: Send, budget: RetryBudget
