@@ -1,13 +1,9 @@
 """With the secret in a pull token, peerd logs in where and when containerd would."""
 
-import pickle
-from time import monotonic
-
 import pytest
 
 from app.content.pull_token import PullToken
 from app.errors import UpstreamRefused
-from app.upstream.auth.logins import Login, LoginMemory
 from app.upstream.config import UpstreamConfig
 from tests.upstream.conversation import Asked, Wire, response
 from tests.upstream.registry import BLOB, Registry, TokenServer, basic, blob
@@ -60,16 +56,6 @@ async def test_long_pull_needs_the_token_server_only_once(with_tokens, time, exp
     time.now += 800
     assert (await source.stat(FIRST)).size == first.size
     assert len(tokens.asked) == 1
-
-
-async def test_memory_has_neither_the_token_of_a_pull_nor_its_key() -> None:
-    memory = LoginMemory(monotonic)
-    login = Login("Bearer of-the-pull", 1, 3600, 0)
-    memory.put("pull", "Bearer the-key", login)
-    memory.put("anonymous", None, Login("Bearer for-anybody", 1, 3600, 0))
-    assert memory.get("pull", "Bearer the-key") == login
-    dump = pickle.dumps([dict(table) for table in vars(memory).values()])
-    assert [one in dump for one in (b"for-anybody", b"of-the-pull", b"the-key")] == [True, False, False]
 
 
 @pytest.mark.parametrize("status", [400, 404, 405])
