@@ -17,7 +17,6 @@ class PullToken:
 
     Attributes:
         nonce: hexadecimal, and new in each token, so that peerd logs in at the registry when containerd would have.
-            It is secret too, because it unlocks that login.
         registry: the only one that may get the secret.
         basic: the secret as an `Authorization`; None for a pod without one. An identity token has an empty user name,
             as in containerd.

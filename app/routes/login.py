@@ -26,7 +26,7 @@ async def get_token(request: Request) -> Response:
         credential = Credential.from_basic(request.headers.get("Authorization"))
     registry = parse_registry(fields.get("service", ""))
     basic = credential.basic if credential else None
-    token = PullToken(secrets.token_hex(16), registry, basic, is_retry="retry" in request.query_params).text
+    token = PullToken(secrets.token_hex(8), registry, basic, is_retry="retry" in request.query_params).text
     return JSONResponse({"token": token, "access_token": token}, headers={**API_VERSION, "Cache-Control": "no-store"})
 
 

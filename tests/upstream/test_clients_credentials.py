@@ -6,7 +6,6 @@ from collections.abc import Iterator, Mapping
 
 import pytest
 
-from app.content.pull_token import PullToken
 from app.errors import PeerdError
 from app.upstream.config import UpstreamConfig
 from tests.support.origin import always
@@ -67,13 +66,3 @@ async def test_client_credential_is_not_kept_after_request(open_source, authoriz
         with contextlib.suppress(PeerdError):
             await source.stat(blob("open.test", "other", authorization))
         assert not [text for text in reachable_texts(source) if SECRET in text or authorization in text]
-
-
-async def test_neither_the_token_of_a_pull_nor_its_key_is_readable_between_requests(with_tokens) -> None:
-    source, _, _ = await with_tokens(TokenServer(accepts=BASIC), Registry(accepts={"Bearer token-1"}))
-    token = PullToken("c0ffee" * 5, "example.local", BASIC)
-    wanted = blob(token.registry, authorization=f"Bearer {token.text}")
-    for _ in range(2):
-        assert await fetch(source, content(wanted, len(BLOB)), 5, 10) == BLOB[5:10]
-        texts = " ".join(reachable_texts(source))
-        assert [one for one in ("token-1", token.nonce, SECRET, BASIC.split()[1]) if one in texts] == []

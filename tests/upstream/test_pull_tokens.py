@@ -47,17 +47,6 @@ async def test_replacement_of_a_registry_gets_no_secret(open_source, serve) -> N
     assert {one.authorization for one in store.asked} == {None}
 
 
-@pytest.mark.parametrize("expires_in", [900, None])
-async def test_long_pull_needs_the_token_server_only_once(with_tokens, time, expires_in: int | None) -> None:
-    tokens = TokenServer(SECRET, expires_in)
-    source, _, _ = await with_tokens(tokens, Registry(accepts={"Bearer token-1"}))
-    first = await source.stat(FIRST)
-    tokens.answer = response(500)
-    time.now += 800
-    assert (await source.stat(FIRST)).size == first.size
-    assert len(tokens.asked) == 1
-
-
 @pytest.mark.parametrize("status", [400, 404, 405])
 async def test_token_server_that_takes_only_forms(with_tokens, status: int) -> None:
     async def tokens(asked: Asked, wire: Wire) -> None:

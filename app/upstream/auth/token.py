@@ -21,11 +21,11 @@ import asyncio
 import re
 import secrets
 from collections.abc import Awaitable, Callable, Iterable, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from functools import partial
 from urllib.parse import quote, urlencode
 
-from cachetools import TTLCache
+from cachetools import TLRUCache, TTLCache
 
 from app.concurrency.single_flight import SingleFlight
 from app.content.json_text import parsed
@@ -34,7 +34,6 @@ from app.content.pull_token import PullToken
 from app.errors import PeerdError, UpstreamForbidden, UpstreamRefused, UpstreamUnavailable, anew, repeated
 from app.upstream.auth.challenge import Challenge, challenges
 from app.upstream.auth.credentials import Credential, CredentialFile
-from app.upstream.auth.logins import LOGINS_MAX, Login, LoginMemory
 from app.upstream.messages import Answer, Hop, failure
 from app.upstream.policy.guard import Guard
 from app.upstream.policy.url import Origin, UpstreamUrl
@@ -51,11 +50,13 @@ _EXPIRES_SECONDS_MAX = 3600.0
 _BASIC_SECONDS = 300.0
 THIS_PROCESS = secrets.token_hex()
 # Maximum time for tokens that were obtained with a client's credential. Longer than the transfer of a chunk, shorter
-# than that of a layer. It does not apply to a pull token, without which `LoginMemory` cannot read the login.
+# than that of a layer.
 _CLIENT_TOKEN_SECONDS_MAX = 60.0
 # How long a valid token that lacks a permission is not replaced. A private pull has several anonymous requests, and a
 # new token would help only if the permissions had just changed.
 _SAME_PERMISSIONS_SECONDS = 20.0
+# Keys contain names from clients, so their number must be limited.
+_LOGINS_MAX = 4096
 _TOKEN_BYTES_MAX = 256 * 1024
 # Maximum number of threads that look up credentials, which takes seconds if a credential helper hangs. DNS needs
 # threads of the same pool, which may have only five.
@@ -103,10 +104,15 @@ class LoginScope:
         """
         return self.client_credential is None or not self.client_only or self.pull_token is not None
 
-    @property
-    def token_seconds_max(self) -> float:
-        """How long a token may be remembered."""
-        return _CLIENT_TOKEN_SECONDS_MAX if self.client_credential and not self.pull_token else _EXPIRES_SECONDS_MAX
+
+@dataclass(frozen=True, slots=True)
+class Login:
+    """An `Authorization`, the number of the next attempt in case it is refused, and how long to remember it."""
+
+    authorization: str = field(repr=False)
+    next_attempt: int
+    seconds: float
+    began_at: float
 
 
 class Tokens:
@@ -118,9 +124,9 @@ class Tokens:
         self._client = client
         self._guard = guard
         self._credentials = credentials
-        self._logins = LoginMemory(clock)
+        self._logins = TLRUCache[str, Login](_LOGINS_MAX, lambda _key, login, now: now + login.seconds, clock)
         self._clock = clock
-        self._refused_pulls = TTLCache[str, tuple[PeerdError, float]](LOGINS_MAX, _CLIENT_TOKEN_SECONDS_MAX, clock)
+        self._refused_pulls = TTLCache[str, tuple[PeerdError, float]](_LOGINS_MAX, _CLIENT_TOKEN_SECONDS_MAX, clock)
         self._in_flight: SingleFlight[str, Login | None] = SingleFlight()
         self._hash = KeyedHash()
         self._lookups = asyncio.Semaphore(_LOOKUPS_MAX)
@@ -140,13 +146,13 @@ class Tokens:
 
     def first_authorization(self, scope: LoginScope) -> str | None:
         """What to send before any challenge: the remembered login if it has not expired, or else the client's own."""
-        if scope.is_remembered and (login := self._logins.get(self.key(scope), scope.client_credential)) is not None:
+        if scope.is_remembered and (login := self._logins.get(self.key(scope))) is not None:
             return login.authorization
         return None if scope.pull_token else scope.client_credential
 
     def age_seconds(self, scope: LoginScope) -> float:
         """How long ago the remembered login has begun; 0 if there is none."""
-        login = self._logins.get(self.key(scope), scope.client_credential)
+        login = self._logins.get(self.key(scope))
         return self._clock() - login.began_at if login else 0.0
 
     async def login(
@@ -167,16 +173,18 @@ class Tokens:
         key = self.key(scope)
 
         async def replace_login() -> Login | None:
-            known = self._logins.get(key, scope.client_credential)
+            known = self._logins.get(key)
             if known is not None and known.authorization != refused and known.next_attempt > attempt:
                 return known
             if known is not None and self._is_renewal_useless(scope, known, offered):
                 return None
-            self._logins.forget(key)
+            self._logins.pop(key, None)
             if login := await self._once_per_pull(
                 scope, partial(self._log_in, scope, offered, refused, attempt, budget)
             ):
-                self._logins.put(key, scope.client_credential, login)
+                self._logins[key] = login
+                # Otherwise the expired token would stay in memory until the next login.
+                asyncio.get_running_loop().call_later(login.seconds + 0.1, self._logins.expire)
             return login
 
         # Concurrent logins share one call, so a hundred chunks request one token, and none deletes another's new login.
@@ -207,6 +215,7 @@ class Tokens:
     async def _log_in(
         self, scope: LoginScope, offered: Sequence[Challenge], refused: str | None, attempt: int, budget: RetryBudget
     ) -> Login | None:
+        seconds_max = _CLIENT_TOKEN_SECONDS_MAX if scope.client_credential else _EXPIRES_SECONDS_MAX
         refusal: UpstreamRefused | None = None
         began_at = self._clock()
         usable = _usable(offered)[:1] if scope.pull_token else _usable(offered)
@@ -218,7 +227,7 @@ class Tokens:
                 except UpstreamRefused as error:
                     refusal = error
                 else:
-                    return Login(authorization, number, min(seconds, scope.token_seconds_max), began_at)
+                    return Login(authorization, number, min(seconds, seconds_max), began_at)
             elif credential is not None and credential.identity_token is None and credential.basic != refused:
                 # A client's password must not outlast its request.
                 return Login(credential.basic, number, 0.0 if scope.client_credential else _BASIC_SECONDS, began_at)
@@ -293,8 +302,7 @@ class Tokens:
             raise UpstreamRefused(f"{realm.origin} answers {answer.status} to a request for a token", status=401)
         if answer.status != 200:
             raise failure(answer, f"a token from {realm.origin}")
-        # containerd uses a token without a stated lifetime until the registry rejects it.
-        return _token_of(answer, realm, _EXPIRES_SECONDS_MAX if scope.pull_token else _EXPIRES_SECONDS)
+        return _token_of(answer, realm)
 
     async def _get(
         self, realm: UpstreamUrl, wanted: dict[str, str], credential: Credential | None, budget: RetryBudget
@@ -384,11 +392,11 @@ def _usable(offered: Iterable[Challenge]) -> list[Challenge]:
     return bearer + [one for one in offered if one.scheme == "basic"]
 
 
-def _token_of(answer: Answer, realm: UpstreamUrl, default_seconds: float) -> tuple[str, float]:
+def _token_of(answer: Answer, realm: UpstreamUrl) -> tuple[str, float]:
     try:
         document = parsed(answer.body or b"")
         token = document.get("token") or document.get("access_token")
-        expires_seconds = int(float(document.get("expires_in") or default_seconds))  # `int` refuses NaN.
+        expires_seconds = int(float(document.get("expires_in") or _EXPIRES_SECONDS))  # `int` refuses NaN.
     except (ValueError, TypeError, AttributeError, OverflowError) as error:
         raise UpstreamUnavailable(f"{realm.origin} sent no valid token document") from error
     # Other characters could inject a header (RFC 6750, section 2.1: b64token).
