@@ -170,12 +170,8 @@ class Layout:
                 left_over.unlink()
 
     def disk(self) -> Disk:
-        """The folder's file system; without limits if it reports no size."""
-        with contextlib.suppress(OSError):
-            if (found := os.statvfs(self.root)).f_blocks:
-                unit = found.f_frsize
-                return Disk(found.f_blocks * unit, found.f_bavail * unit, found.f_files, found.f_ffree)
-        return Disk(sys.maxsize, sys.maxsize)
+        """The folder's file system."""
+        return disk_of(self.root)
 
     @property
     def scratch(self) -> Path:
@@ -231,6 +227,15 @@ def write_whole(path: Path, text: str) -> int:
             beside.unlink()
         raise
     return len(sealed.encode())
+
+
+def disk_of(file: Path | int) -> Disk:
+    """The file system of a path or a file descriptor; without limits if it reports no size. Blocks."""
+    with contextlib.suppress(OSError):
+        if (found := os.statvfs(file)).f_blocks:
+            unit = found.f_frsize
+            return Disk(found.f_blocks * unit, found.f_bavail * unit, found.f_files, found.f_ffree)
+    return Disk(sys.maxsize, sys.maxsize)
 
 
 def read_whole(path: Path) -> str:

@@ -16,7 +16,9 @@ import pytest
 
 from app.cache.entry import Entry
 from app.cache.hashing import hash_of
-from app.cache.open_file import DataFile, MemoryFile, OpenFile
+from app.cache.layout import disk_of
+from app.cache.open_file import DataFile, OpenFile
+from app.cache.room import NO_RESERVE
 from app.cache.transit import files, layers
 from app.cache.transit.layers import RETRY_SECONDS, SAME_PULL_SECONDS
 from app.cache.transit.states import CALM_SECONDS, LISTING_SECONDS_MAX, STALL_SECONDS
@@ -26,6 +28,7 @@ from app.content.digest import Digest
 from app.content.source import Content, SourceKind
 from app.errors import DigestMismatch, NotCached
 from app.reading.documents import bytes_of
+from app.settings.values import Reserve
 from tests.content.core import (
     Behaviour,
     FakeSource,
@@ -37,6 +40,7 @@ from tests.content.core import (
     pattern,
     running_core,
 )
+from tests.support.disks import memory_disk
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.usefixtures("small_folios", "quick_polls")
@@ -134,11 +138,15 @@ class Layer:
 
 
 @asynccontextmanager
-async def new_layer(folder: Path, source: FakeSource | None = None, quota: int = 1000) -> AsyncIterator[Layer]:
+async def new_layer(
+    folder: Path, source: FakeSource | None = None, quota: int = 1000, min_free: Reserve = NO_RESERVE
+) -> AsyncIterator[Layer]:
     """One thread fetches, so that chunks arrive in order."""
     source = source or FakeSource(DATA)
     with ThreadPoolExecutor(1) as source.executor:
-        async with running_core(folder / "cache", [source], quota=quota * CHUNK, chunk_size=CHUNK) as core:
+        async with running_core(
+            folder / "cache", [source], quota=quota * CHUNK, min_free=min_free, chunk_size=CHUNK
+        ) as core:
             core.cache.transit.window_chunks = WINDOW_CHUNKS
             content, entry = core.content(DATA, digest=Digest.of(DATA))
             yield Layer(core, replace(content, is_for_containerd=True), entry, folder / "ingest")
@@ -190,14 +198,47 @@ async def test_files_are_closed_when_the_entry_is_replaced(tmp_path: Path) -> No
             layer.entry.close()
 
 
-async def test_layer_is_written_to_a_cache_on_another_file_system(tmp_path: Path) -> None:
-    async with new_layer(tmp_path) as layer:
-        ingest = MemoryFile("ingest")
-        layer.path = Path(f"/proc/self/fd/{ingest.fileno()}")
-        layer.begin()
-        assert not len(layer.core.cache.transit)
-        await layer.pull()
-        assert (layer.path.read_bytes(), layer.written) == (DATA, CHUNKS)
+@pytest.mark.system
+class TestContainerdWithItsOwnDisk:
+    MIN_FREE = 2 * CHUNKS * CHUNK
+
+    @asynccontextmanager
+    async def new_layer(self, folder: Path) -> AsyncIterator[Layer]:
+        (folder / "ssd").mkdir()
+        with memory_disk(folder / "ssd", 2 * self.MIN_FREE) as disk:
+            async with new_layer(folder, min_free=Reserve(size=self.MIN_FREE)) as layer:
+                yield replace(layer, path=disk / "ingest")
+
+    def take_reserve(self, layer: Layer) -> None:
+        free = disk_of(layer.path.parent).free
+        layer.path.with_name("snapshot").write_bytes(bytes(free - self.MIN_FREE + 1))
+
+    async def test_deleted_file_counts_until_it_is_copied(self, tmp_path: Path) -> None:
+        async with self.new_layer(tmp_path) as layer:
+            await layer.pull()
+            await layer.delete()
+            await layer.looked()
+            assert (layer.written, layer.core.cache.usage.disk_bytes) == (0, len(DATA))
+            await layer.after(CALM_SECONDS)
+            await layer.ended()
+            assert (await layer.read(), layer.received) == (DATA, len(DATA))
+            await until(lambda: disk_of(layer.path.parent).free == 2 * self.MIN_FREE)
+
+    async def test_deleted_file_gives_the_reserve_back(self, tmp_path: Path) -> None:
+        async with self.new_layer(tmp_path) as layer:
+            await layer.pull()
+            self.take_reserve(layer)
+            await layer.looked()
+            assert layer.entry.whole, "closing the file would free nothing yet"
+            await layer.delete()
+            await layer.ended()
+            await until(lambda: disk_of(layer.path.parent).free > self.MIN_FREE)
+
+    async def test_layer_is_cached_if_its_file_could_not_stay_open(self, tmp_path: Path) -> None:
+        async with self.new_layer(tmp_path) as layer:
+            self.take_reserve(layer)
+            await layer.pull()
+            assert (layer.path.read_bytes(), layer.written) == (DATA, CHUNKS)
 
 
 async def test_chunks_beyond_the_window_are_written(tmp_path: Path) -> None:

@@ -29,8 +29,9 @@ at a time. Until its copy is complete, a layer takes its space twice. For that i
 in transit and nothing that was pulled with one. Without such *room*, containerd's file serves as the only copy. A
 deleted file is closed when any of its chunks is evicted, because only that frees its space.
 
-There is no transit if containerd's file is on another file system than the cache. Once deleted, it would take space
-that the cache neither watches nor gives back.
+If containerd has its own file system, the same rules and the same quota apply. But evicting older content frees nothing
+there. So while that file system has less than `--cache-min-free`, deleted files are closed at once, unless they are
+kept. No transit begins meanwhile, because the node would lose each discarded layer.
 
 Chunks that the disk refuses to copy are dropped. Those of kept content stay where they are, and are tried again.
 If a layer's task fails, all its chunks that are elsewhere are dropped, since nothing would account for their files.

@@ -5,13 +5,18 @@ from collections.abc import Sequence
 from contextlib import suppress
 
 from app.cache.hashing import hash_of, pieces_of
+from app.cache.layout import disk_of
 from app.cache.open_file import OpenFile
+from app.cache.room import room_on
 from app.content.byte_range import ByteRange
+from app.settings.values import Reserve
 
 
-def are_on_one_disk(first: OpenFile, second: OpenFile) -> bool:
-    """Whether two files are on the same file system, through whichever mounts they were opened. Raises OSError."""
-    return os.fstat(first.fileno()).st_dev == os.fstat(second.fileno()).st_dev
+def is_other_disk_short(file: OpenFile, data: OpenFile, min_free: Reserve) -> bool:
+    """Whether `file` is on another file system than the cache's `data`, with less than `min_free`. Raises OSError."""
+    if os.fstat(file.fileno()).st_dev == os.fstat(data.fileno()).st_dev:
+        return False
+    return room_on(disk_of(file.fileno()), min_free, used=0).spare < 0
 
 
 def checksums_in(file: OpenFile, spans: Sequence[ByteRange]) -> list[bytes | None]:

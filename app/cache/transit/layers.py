@@ -13,7 +13,7 @@ from itertools import accumulate, islice
 from typing import Protocol
 
 from app.cache.entry import Entry
-from app.cache.evictor import EVICT_AHEAD
+from app.cache.evictor import EVICT_AHEAD, Evictor
 from app.cache.open_file import OpenFile
 from app.cache.transit import files
 from app.cache.transit.layer import STEP_CHUNKS, Layer, Refusal
@@ -45,6 +45,7 @@ class Cache(Protocol):
     chunk_size: int
     clock: Callable[[], float]
     usage: Usage
+    evictor: Evictor
 
     @property
     def content_limit(self) -> int:
@@ -92,7 +93,7 @@ class Transit:
                 layer.follow(file, now)
         elif self.is_useful(entry):
             try:
-                if not files.are_on_one_disk(file, entry.file()):
+                if files.is_other_disk_short(file, entry.file(), self._cache.evictor.min_free):
                     return
                 layer = self._layers[entry] = Layer(entry, file, now)
             except OSError as error:
@@ -172,7 +173,7 @@ class Transit:
                     break
                 has_more = await self._take(step, layer)
                 await self._free_window(layer)
-                surplus = self._review_deleted(layer)
+                surplus = await self._review_deleted(layer)
                 await self._close(layer.take_unused())  # Their space counts until it is free.
                 self._count_deleted(layer, surplus)
                 if not has_more:
@@ -342,13 +343,18 @@ class Transit:
             layer.window.chunks -= layer.window.being_freed
             layer.window.being_freed.clear()
 
-    def _review_deleted(self, layer: Layer) -> int:
-        """Give up deleted files if the cache needs their space. Returns what the others take beyond their chunks."""
+    async def _review_deleted(self, layer: Layer) -> int:
+        """Give up deleted files if their space is needed. Returns what the others take beyond their chunks."""
         entry = layer.entry
         was_evicted = entry.dropped_bytes != layer.dropped_bytes
         layer.dropped_bytes = entry.dropped_bytes
         deleted, surplus = layer.deleted_files()
-        if deleted and not self._is_kept(layer) and (was_evicted or entry.held_bytes + surplus > self._room()):
+        if not deleted:
+            return 0
+        is_short = await self._threads.disk(
+            files.is_other_disk_short, deleted[0], layer.data, self._cache.evictor.min_free
+        )
+        if not self._is_kept(layer) and (is_short or was_evicted or entry.held_bytes + surplus > self._room()):
             self._drop(layer, layer.chunks_in(deleted))
             return 0
         return surplus
