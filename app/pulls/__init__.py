@@ -3,12 +3,14 @@
 Theory of operation
 ===================
 
-containerd announces neither the start of a pull nor its failure. The node combines three observations:
+containerd announces neither the start of a pull nor its failure. The node combines four observations:
 
     requests   what containerd asks this node for. A pull begins with a HEAD for its manifest.
     listings   containerd's images and blobs, with the times at which it stored them. A pull ends by storing its image,
                also if containerd had that already.
-    leases     a pull holds one of containerd's leases from before its first request until it ends, in any way.
+    leases     a pull holds one of containerd's leases from before its first request until it ends. The lease stays
+               behind if containerd or its client is killed, so those from before containerd's start do not count.
+    downloads  when containerd last wrote to each unfinished layer, also to one that bypasses the node.
 
 A pull is in one of these states:
 
@@ -17,9 +19,12 @@ A pull is in one of these states:
     (none)    containerd sends a request that belongs to no open pull            open
               a listing has a new image from a registry, and no pull is open     as if it had been open
     open      a listing shows that its image was stored                          complete, or unread
-              it has no request and no lease, and a later listing has no image   failed, abandoned or unknown
+              it is gone, and a later listing has no image                       failed, abandoned or unknown
     unread    a client asks the node for one of the layers                       complete, with lazy bytes
               none does within 20 s                                              complete, with bypassed bytes
+
+A pull is *gone* if it has had no request and no download for a while: for two seconds without a lease, for half a
+minute in the middle of a layer that the node was sending, and for an hour at most. Its duration does not matter.
 
 *Unread* means that the image has new layers which only a snapshotter has seen. That may have downloaded them by itself,
 or may read them through the node when the container starts.

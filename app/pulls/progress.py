@@ -7,7 +7,7 @@ from collections import defaultdict
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 
-from app.containerd.store.pulls import StoredImage, StoredName
+from app.containerd.store.pulls import Activity, StoredImage, StoredName
 from app.content.digest import Digest
 from app.content.reference import split_image
 from app.fetching.waiting import CONTAINERD, UPSTREAM, Wait
@@ -19,7 +19,11 @@ LEASE_SECONDS = 10.0
 """A pull creates its lease at most this long before it resolves its image."""
 
 SILENT_SECONDS_MAX = 3600.0
-"""A pull without a request for this time has ended. A program that was killed leaves its lease for a day."""
+"""A pull without a request or a download for this time has ended. A killed program leaves its lease for a day."""
+
+STALLED_SECONDS, STALLED_ELSEWHERE_SECONDS = 30.0, 300.0
+"""The same in the middle of a layer, where unpacking does not explain the silence. After an error of the node, the
+second applies: containerd waits that long for a registry (`image_pull_progress_timeout`)."""
 
 SAMPLE_SECONDS_MIN = 0.005
 """Keeps a burst of requests from costing the square of their number."""
@@ -59,11 +63,13 @@ class Progress:
         reference: the tag or digest; None if containerd has resolved the image without this node.
         resolved_at: when containerd last asked for that.
         active_at: when a request last began or ended.
+        written_at: when containerd last wrote to one of its layers, from whichever source.
         waits: the seconds until `sampled_at`, without containerd's own.
         was_declined: whether the last request has ended with an error, so that containerd has turned elsewhere.
         away_seconds: the time between such errors and containerd's next requests.
         has_had_lease: whether it was seen at work in the node's namespace of containerd.
-        gone_at: since when it has neither a request nor a lease.
+        gone_at: since when it has shown no sign of life.
+        own_blobs: those of its `blobs` that were requested while it was the only pull of its repository.
     """
 
     registry: str
@@ -77,10 +83,12 @@ class Progress:
     error: str | None = None
     was_declined: bool = False
     away_seconds: float = 0.0
+    written_at: float = 0.0
     has_had_lease: bool = False
     gone_at: float | None = None
     requests: set[Request] = field(default_factory=set)
     blobs: set[Digest] = field(default_factory=set)
+    own_blobs: set[Digest] = field(default_factory=set)
     waits: defaultdict[Wait, float] = field(default_factory=lambda: defaultdict(float))
 
     @property
@@ -109,14 +117,22 @@ class Progress:
         self.active_at = now
         self.gone_at = None
 
-    def check_leases(self, created_at: Sequence[float], now: float) -> None:
-        """Take the times at which the current leases were created. Any that may be this pull's keeps it open."""
+    def check(self, activity: Activity, now: float) -> None:
+        """Decide whether containerd still works on this pull. Any lease that may be its own counts."""
         earliest = self.began_at - (SILENT_SECONDS_MAX if self.reference is None else LEASE_SECONDS)
-        has_lease = any(earliest <= at <= self.resolved_at for at in created_at)
+        has_lease = any(earliest <= at <= self.resolved_at for at in activity.leases)
         self.has_had_lease |= has_lease
-        quiet_seconds = SILENT_SECONDS_MAX if has_lease else QUIET_SECONDS
-        if self.gone_at is None and not self.requests and now - self.active_at >= quiet_seconds:
+        for digest in self.blobs.intersection(activity.downloads):
+            self.written_at = max(self.written_at, activity.downloads[digest])
+        silent_seconds = now - max(self.active_at, self.written_at)
+        seconds_max = self._silent_seconds_max(activity) if has_lease else QUIET_SECONDS
+        if self.gone_at is None and not self.requests and silent_seconds >= seconds_max:
             self.gone_at = now
+
+    def _silent_seconds_max(self, activity: Activity) -> float:
+        if self.own_blobs.isdisjoint(activity.downloads):
+            return SILENT_SECONDS_MAX
+        return STALLED_SECONDS if self.error is None else STALLED_ELSEWHERE_SECONDS
 
     def name_in(self, image: StoredImage) -> StoredName | None:
         """The name with which containerd has ended this pull, if that is one of the image's."""

@@ -11,7 +11,7 @@ from typing import NamedTuple
 
 from cachetools import LRUCache
 
-from app.containerd.store.pulls import StoredImage, StoredName
+from app.containerd.store.pulls import Activity, StoredImage, StoredName
 from app.content.location import BlobInRegistry, ManifestInRegistry
 from app.content.reference import split_image
 from app.pulls.progress import BLOBS_MAX, Progress, Request, longest_wait
@@ -87,6 +87,8 @@ class Tracker:
                 pull.resolved_at = now
             if isinstance(location, BlobInRegistry) and len(pull.blobs) < BLOBS_MAX:
                 pull.blobs.add(location.digest)
+                if len(pulls) == 1:
+                    pull.own_blobs.add(location.digest)
         if len(self._open) > OPEN_MAX:
             self._close(self._open[0], "unknown")
         return request
@@ -110,15 +112,15 @@ class Tracker:
         for pull in self._open:
             pull.sample(now)
 
-    def check(self, leases: Sequence[float] | None, now: float) -> bool:
-        """Take when containerd's current leases were created; None without a connection to it.
+    def check(self, activity: Activity | None, now: float) -> bool:
+        """Take what containerd shows of its pulls; None without a connection to it.
 
         Returns whether a new listing is needed, to show if a pull has ended with its image.
         """
         self._end_unread(now)
         for pull in list(self._open):
-            pull.check_leases(leases or (), now)
-            if leases is None and pull.gone_at is not None:
+            pull.check(activity or Activity((), {}), now)
+            if activity is None and pull.gone_at is not None:
                 self._close(pull, "unknown")
         return any(pull.gone_at is not None for pull in self._open)
 

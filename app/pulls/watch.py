@@ -142,7 +142,7 @@ class Pulls:
             await self._is_busy.wait()
             now = time.time()  # Before the call: a pull that begins meanwhile has its lease in no list.
             with suppress(ContainerdUnavailable):  # A containerd that is too slow to answer may still be pulling.
-                if self._tracker.check(await self._store.pull_leases(), now):
+                if self._tracker.check(await self._store.activity(), now):
                     self._store.list_soon()
             await asyncio.sleep(CHECK_SECONDS)
 

@@ -3,7 +3,9 @@
 import json
 import re
 import shutil
+import signal
 import subprocess
+import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
@@ -11,6 +13,7 @@ from typing import Any
 import grpc
 import pytest
 
+from app.containerd.store.api import ContainerdApi
 from tests.containerd.daemon import Containerd
 from tests.containerd.fleet import REGISTRY_NAME, Fleet, Machine, running_fleet
 from tests.containerd.kubelet import pull_image, pulling_image
@@ -19,7 +22,7 @@ from tests.containerd.releases import containerd_1, containerd_2
 from tests.support.commands import completed
 from tests.support.forked import forked_peerd
 from tests.support.oci import OciImage, image_of, random_layer
-from tests.support.waiting import wait_until
+from tests.support.waiting import until, wait_until
 
 pytestmark = pytest.mark.system
 
@@ -194,3 +197,26 @@ def test_pull_before_the_first_peerd_is_a_finding_and_no_bypass(fleet: Fleet) ->
     assert (pull["before_peerd"], pull["bytes"]["bypassed"]) == (True, len(image.blobs[image.layers[1]]))
     machine.node.wait_for_metric("peerd_findings", 1, kind="before_peerd", verdict="warning")
     assert machine.node.metric("peerd_bypassed_bytes_total") == 0
+
+
+@pytest.mark.parametrize("place", [0, 1], ids=["containerd 1", "containerd 2"])
+async def test_pull_dies_with_containerd_although_its_lease_stays(fleet: Fleet, place: int) -> None:
+    machine = fleet.machines[place]
+    containerd = machine.containerd
+    image = image_of([BASE, random_layer(f"killed-{place}", 8 << 20)], label=f"killed-{place}")
+    name = fleet.registry.publish(image, f"killed-{place}")
+    fleet.registry.host.limit(1)
+    with pulling_image(containerd.socket, name):
+        async with ContainerdApi(containerd.socket, containerd.namespace) as api:
+            await until(api.downloads, holds=lambda found: image.layers[1] in found)
+            seen_at = time.time()
+            await until(api.downloads, holds=lambda found: found.get(image.layers[1], 0) > seen_at)
+            assert await api.pull_leases()
+        containerd.stop(signal.SIGKILL)
+    fleet.registry.host.limit(10_000)
+    containerd.start()
+    assert "gc.expire" in containerd.ctr("leases", "ls").stdout
+    async with ContainerdApi(containerd.socket, containerd.namespace) as api:
+        assert not await api.pull_leases()
+    # It is unknown if the node takes long to connect again.
+    assert ended_pull(machine, name)["state"] in ("abandoned", "failed", "unknown")

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from app.containerd.store.pulls import StoredImage, StoredLayer, StoredName
+from app.containerd.store.pulls import Activity, StoredImage, StoredLayer, StoredName
 from app.content.byte_range import ByteRange
 from app.content.digest import Digest
 from app.content.location import BlobInRegistry, ManifestInRegistry
@@ -15,7 +15,7 @@ from app.content.requester import Requester
 from app.content.source import SourceKind
 from app.fetching.waiting import CONTAINERD, UPSTREAM, Wait
 from app.observability.metrics import PULL_SOURCES
-from app.pulls.progress import QUIET_SECONDS, REFUSED, SILENT_SECONDS_MAX
+from app.pulls.progress import QUIET_SECONDS, REFUSED, SILENT_SECONDS_MAX, STALLED_ELSEWHERE_SECONDS, STALLED_SECONDS
 from app.pulls.record import Bytes, Pull
 from app.pulls.tracker import OPEN_MAX, RECORDS_MAX, UNREAD_SECONDS, Tracker
 
@@ -31,6 +31,7 @@ class Machine:
     def __init__(self, *, since: float = START) -> None:
         self.now = START + 100
         self.ended: list[Pull] = []
+        self.downloads: dict[Digest, float] = {}
         self.tracker = Tracker(self.ended.append)
         self.tracker.start(START, since)
         self.supplies = self.tracker.supplies
@@ -66,7 +67,7 @@ class Machine:
 
     def idle(self, seconds: float, leases: list[float] | None) -> None:
         self.now += seconds
-        if self.tracker.check(leases, self.now):
+        if self.tracker.check(None if leases is None else Activity(leases, self.downloads), self.now):
             self.tracker.listed([], self.now, self.now)
 
     @property
@@ -275,7 +276,7 @@ def test_pull_without_an_image(
 def test_pull_fails_only_by_a_listing_that_began_after_its_lease_ended(machine: Machine) -> None:
     machine.resolve()
     machine.now += QUIET_SECONDS
-    assert machine.tracker.check([], machine.now)
+    assert machine.tracker.check(Activity([], {}), machine.now)
     machine.tracker.listed([], machine.now - 0.1, machine.now)
     machine.store()
     assert machine.pull.state == "complete"
@@ -288,6 +289,32 @@ def test_pull_ends_without_containerd_and_despite_a_forgotten_lease(
     machine.resolve()
     machine.idle(seconds, leases)
     assert machine.pull.state == ("unknown" if leases is None else "failed")
+
+
+@pytest.mark.parametrize(
+    ("error", "seconds", "state"),
+    [(None, STALLED_SECONDS, "abandoned"), (REFUSED, STALLED_ELSEWHERE_SECONDS, "failed")],
+)
+def test_pull_lasts_as_long_as_its_layer_grows(machine: Machine, error: str | None, seconds: float, state: str) -> None:
+    leases = [machine.now]
+    machine.resolve(error=error)
+    machine.download(ByteRange(0, 30))
+    while machine.now < START + 2 * SILENT_SECONDS_MAX:
+        machine.downloads[LAYER] = machine.now
+        machine.idle(seconds - 1, leases)
+    assert machine.pull.state == "running"
+    machine.idle(1, leases)
+    assert machine.pull.state == state
+
+
+def test_stalled_layer_that_may_be_of_another_pull_ends_none(machine: Machine) -> None:
+    leases = [machine.now]
+    machine.resolve("1")
+    machine.resolve("2")
+    machine.download(ByteRange(0, 30))
+    machine.downloads[LAYER] = machine.now
+    machine.idle(STALLED_ELSEWHERE_SECONDS, leases)
+    assert not machine.ended
 
 
 def test_next_pull_resumes_an_abandoned_layer(machine: Machine) -> None:

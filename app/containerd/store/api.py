@@ -6,6 +6,7 @@ when containerd restarts, its calls fail with `ContainerdUnavailable`, and the c
 
 import asyncio
 import re
+import time
 from collections.abc import AsyncGenerator, Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path
@@ -41,6 +42,9 @@ _SNAPSHOT = "containerd.io/gc.ref.snapshot."
 
 # The lease of a pull expires, and that of a container does not.
 _EXPIRING = 'labels."containerd.io/gc.expire"'
+
+# The name under which a pull downloads a layer (`MakeRefKey`).
+_LAYER_REF = re.compile(r"layer-(?:.*@)?(.*)")
 
 # The filter language: https://github.com/containerd/containerd/blob/main/pkg/filters/filter.go
 _EVENT_FILTERS = ('topic~="^/images/"', 'topic=="/content/delete"')
@@ -131,7 +135,30 @@ class ContainerdApi:
     async def pull_leases(self) -> list[float]:
         """When each lease that a pull may hold was made, in seconds since the epoch. Raises ContainerdUnavailable."""
         response = await self._call(leases_pb2, "Leases", "List", leases_pb2.ListRequest(filters=[_EXPIRING]))
-        return [_seconds(one.created_at) for one in response.leases if OWNER_LABEL not in one.labels]
+        created_at = (_seconds(one.created_at) for one in response.leases if OWNER_LABEL not in one.labels)
+        started_at = self._started_at()
+        return [at for at in created_at if at >= started_at]
+
+    def _started_at(self) -> float:
+        """When containerd has created its socket; 0 if that is unknown. Leases outlast a restart, but pulls do not."""
+        try:
+            at = self._socket.stat().st_mtime
+        except OSError:
+            return 0.0
+        return at if at <= time.time() else 0.0  # The system clock may have been set back.
+
+    async def downloads(self) -> dict[Digest, float]:
+        """See `Activity.downloads`. Empty if containerd cannot list them: one damaged download is enough for that."""
+        try:
+            response = await self._call(content_pb2, "Content", "ListStatuses", content_pb2.ListStatusesRequest())
+        except ContainerdUnavailable:
+            return {}
+        written_at = {}
+        for status in response.statuses:
+            ref = _LAYER_REF.fullmatch(status.ref)
+            if ref and status.offset < status.total and (digest := Digest.if_valid(ref[1])):
+                written_at[digest] = _seconds(status.updated_at)
+        return written_at
 
     async def read(self, digest: Digest, offset: int, size: int) -> AsyncGenerator[bytes, None]:
         """`size` bytes of a blob from `offset` on, in pieces as containerd sends them (1 MiB); `size` is at least 1.

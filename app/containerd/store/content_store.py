@@ -38,7 +38,7 @@ from app.containerd.store.inventory import (
     find_unmirrored,
     take_inventory,
 )
-from app.containerd.store.pulls import Listing, PullFinder, StoredImage
+from app.containerd.store.pulls import Activity, Listing, PullFinder, StoredImage
 from app.content.byte_range import ByteRange
 from app.content.digest import Digest
 from app.content.key import ContentKey
@@ -147,9 +147,12 @@ class ContainerdStore:
         """Cause a listing, as an event does."""
         self._events.notify()
 
-    async def pull_leases(self) -> list[float] | None:
-        """See `ContainerdApi.pull_leases`. None if there is no connection."""
-        return None if self._api is None else await self._api.pull_leases()
+    async def activity(self) -> Activity | None:
+        """What containerd shows of its pulls now. None if there is no connection. Raises ContainerdUnavailable."""
+        if (api := self._api) is None:
+            return None
+        leases = await api.pull_leases()
+        return Activity(leases, await api.downloads() if leases else {})
 
     @asynccontextmanager
     async def running(self) -> AsyncIterator[Self]:

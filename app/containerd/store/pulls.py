@@ -9,7 +9,7 @@ With `discard_unpacked_layers`, a layer may be deleted before anybody can list i
 without containerd. The time of the snapshot then stands for that of the layer.
 """
 
-from collections.abc import Awaitable, Callable, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import NamedTuple
 
@@ -19,6 +19,18 @@ from app.content.manifest_document import INDEX_TYPES, BlobDescriptor
 
 _UNPACKING_SNAPSHOTTERS = ("overlayfs", "native", "fuse-overlayfs", "btrfs", "zfs", "devmapper", "erofs", "blockfile")
 """containerd downloads the layers for these. Any other may get them by itself, during the pull or later."""
+
+
+class Activity(NamedTuple):
+    """What containerd shows of its unfinished pulls. Times are in seconds since the epoch.
+
+    Attributes:
+        leases: when each lease that a pull may hold was created.
+        downloads: when each layer that still lacks bytes was last written to.
+    """
+
+    leases: Sequence[float]
+    downloads: Mapping[Digest, float]
 
 
 class Snapshot(NamedTuple):
