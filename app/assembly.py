@@ -218,6 +218,7 @@ async def _build(
     health.follow_providers(upstream.providers.faults)
     pulls = Pulls(store, metrics, is_first_run=base.is_first_run)
     pulls.follow(health.pulled)
+    pulls.follow_work(lambda at_work: cache.transit.note_pulls(one.entries.values() for one in at_work))
 
     # Reading, behind the gate
     core = Core(
@@ -256,7 +257,7 @@ async def _build(
         cluster.others,
         consent.own_access,
         has_clients=lambda: bool(transfers),
-        on_written=pulls.prepared,
+        pulls=pulls,
         tasks=tasks,
         rng=_RANDOM,
     )
@@ -299,7 +300,6 @@ async def _build(
         hubs=hubs,
         operations=operations,
         goals=goals,
-        own_pulls=preparing.own_pulls,
         pulls=pulls,
         health=health,
         savings=savings,

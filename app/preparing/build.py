@@ -13,16 +13,15 @@ from app.calls.table import PULLED, PULLING
 from app.concurrency.tasks import Tasks
 from app.consent.access import Access
 from app.containerd.store import ContainerdStore
-from app.containerd.store.snapshots import Snapshots
 from app.content.digest import Digest
 from app.content.key import ContentKey
-from app.content.manifest_document import BlobDescriptor
 from app.content.reference import ImageReference
 from app.preparing.image_copy import PeerImages
 from app.preparing.next_versions import NextVersions
 from app.preparing.own_pulls import OwnPulls
 from app.preparing.preparer import Preparer
 from app.preparing.unpacking import Unpacker
+from app.pulls.watch import Pulls
 from app.settings import Settings
 
 SLOW_INTERVALS = 5
@@ -30,7 +29,7 @@ SLOW_INTERVALS = 5
 
 
 class Preparing:
-    """It must be built before `store` runs. See `Unpacker` for `has_clients` and `on_written`."""
+    """It must be built before `store` runs. See `Unpacker` for `has_clients`."""
 
     def __init__(
         self,
@@ -42,21 +41,22 @@ class Preparing:
         access: Access,
         *,
         has_clients: Callable[[], bool],
-        on_written: Callable[[BlobDescriptor], None],
+        pulls: Pulls,
         tasks: Tasks,
         rng: random.Random,
     ) -> None:
         self._is_enabled = bool(settings.prepare)
         versions = NextVersions(settings.prepare, store.images, facts, others, tasks=tasks)
         store.follow(versions.changed)
-        self.own_pulls = OwnPulls(
+        own_pulls = OwnPulls(
             versions,
             facts,
-            partial(Snapshots, settings.containerd_socket, settings.containerd_namespace),
+            store.has,
             # With that consent, nodes have no records to show that a blob in a cache is a part of a repository.
             is_followed=lambda name: settings.consent != "upstream" and store.rule.allows(name),
             tasks=tasks,
         )
+        pulls.follow_work(own_pulls.update)
 
         def is_complete(digest: Digest) -> bool:
             key = ContentKey.of_digest(digest)
@@ -69,7 +69,8 @@ class Preparing:
             PeerImages(access, facts, is_complete, versions.is_being_pulled),
             is_pulled=versions.is_pulled,
             has_clients=has_clients,
-            on_written=on_written,
+            pulling_since=lambda: own_pulls.since,
+            on_written=pulls.prepared,
         )
         pause_seconds_max = settings.keep_interval * SLOW_INTERVALS
         self.preparer = Preparer(versions, self.unpacker, facts, pause_seconds_max=pause_seconds_max, rng=rng)

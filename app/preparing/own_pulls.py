@@ -1,139 +1,96 @@
-"""Watches this node's containerd pull a new image, and publishes how much of each blob other nodes can copy.
+"""Publishes which new images this node's containerd pulls, and how much of each blob other nodes can copy.
 
-containerd reports neither the start of a pull nor its failure. A pull has begun when containerd has resolved the image
-at this node, stored its manifest, and created a snapshot to extract a layer. It has failed when it neither downloads
-nor unpacks any more, and there is no image.
+`app.pulls` decides when a pull begins and ends. Any local client can send requests like containerd's, so other nodes
+hear of a pull only if containerd holds a lease for it, and has stored its manifest.
 
 The progress is published as facts, so any number of nodes can wait for it without a request to this one.
 """
 
-import asyncio
 import logging
-import time
-from collections.abc import Callable, Iterator
-from dataclasses import dataclass, field, replace
+import math
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from dataclasses import replace
 
-from app.cache.entry import Entry
 from app.calls.facts import Facts
 from app.concurrency.tasks import Tasks
 from app.containerd.store.api import ContainerdUnavailable
-from app.containerd.store.snapshots import Snapshots
 from app.content.digest import Digest
-from app.content.location import BlobInRegistry, ManifestInRegistry
 from app.content.reference import ImageReference
 from app.fetching.in_order import next_in_order
 from app.preparing.formats import has_received, steps_of
 from app.preparing.next_versions import NextVersions
+from app.pulls.progress import Progress
 
 log = logging.getLogger(__name__)
 
-POLL_SECONDS = 0.1
-
-BEGIN_SECONDS = 30.0
-"""How long containerd may take from resolving an image to requesting its blobs."""
-
-FAILED_SECONDS = 5.0
-"""How long a pull may show no work. This bridges containerd's retries, and the time until its image is listed."""
-
-WATCHED_MAX = 8
-"""How many pulls are watched at a time. Other nodes hear of further ones when these have ended."""
-
-
-@dataclass(slots=True)
-class _Pull:
-    """An image with its tag, if it was pulled by one, and the blobs that containerd has requested for it."""
-
-    image: ImageReference
-    root: Digest
-    resolved_at: float
-    blobs: dict[Digest, Entry] = field(default_factory=dict)
-    has_begun: bool = False
-
-    def is_working(self, *, is_extracting: bool) -> bool:
-        """Whether containerd downloads or unpacks. After a cancelled download, it may leave its snapshot behind."""
-        entries = self.blobs.values()
-        return any(entry.readers for entry in entries) or (is_extracting and all(entry.whole for entry in entries))
-
-    def progress(self) -> Iterator[str]:
-        """The facts about its blobs."""
-        for digest, entry in self.blobs.items():
-            received = next_in_order(~entry.bits, 0) * entry.meta.chunk_size
-            yield from (has_received(digest, stop) for stop in steps_of(entry.meta.size) if stop <= received)
+PUBLISHED_MAX = 8
+"""How many pulls are published at a time. Other nodes hear of further ones when these have ended."""
 
 
 class OwnPulls:
-    """The pulls in progress of images that other nodes may prepare.
+    """The pulls in progress of images that other nodes may prepare. `since` is when the oldest pull of any image began.
 
     Args:
         versions: chooses the images, and tells other nodes of their pulls.
         facts: for the progress.
-        connect: opens a connection to containerd.
+        is_stored: asks containerd whether it has a blob.
         is_followed: whether other nodes may copy the image with this name before containerd has it.
-        tasks: for watching.
+        tasks: for asking.
     """
 
     def __init__(
         self,
         versions: NextVersions,
         facts: Facts,
-        connect: Callable[[], Snapshots],
+        is_stored: Callable[[Digest], Awaitable[bool]],
         *,
         is_followed: Callable[[str], bool],
         tasks: Tasks,
     ) -> None:
+        self.since = math.inf
         self._versions = versions
         self._facts = facts
-        self._connect = connect
+        self._is_stored = is_stored
         self._is_followed = is_followed
         self._tasks = tasks
-        self._pulls: dict[ImageReference, _Pull] = {}  # By the reference without a tag.
+        self._pulls: dict[ImageReference, Progress] = {}  # These references have no tag.
+        self._asked: set[ImageReference] = set()
+        self._published: set[ImageReference] = set()
 
-    def resolved(self, location: ManifestInRegistry, root: Digest) -> None:
-        """Note that containerd has resolved an image, which is the first request of each pull."""
-        image = ImageReference(location.registry, location.repository, None, root)
-        if (pull := self._pulls.get(image)) is not None:
-            pull.resolved_at = time.monotonic()
-        elif len(self._pulls) < WATCHED_MAX and self._versions.is_new(image) and self._is_followed(str(location)):
-            tag = None if isinstance(location.reference, Digest) else location.reference
-            self._pulls[image] = _Pull(replace(image, tag=tag), root, time.monotonic())
-            self._tasks.create_task(self._watch(image), name="watch a pull")
-
-    def requested(self, blob: BlobInRegistry, entry: Entry | None) -> None:
-        """Note that containerd reads a blob. A request names no image, so it counts for the repository's latest."""
-        pulls = [
-            pull
-            for image, pull in self._pulls.items()
-            if (image.registry, image.repository) == (blob.registry, blob.repository)
-        ]
-        if pulls and entry is not None:
-            max(pulls, key=lambda pull: pull.resolved_at).blobs[blob.digest] = entry
-
-    async def _watch(self, image: ImageReference) -> None:
-        try:
-            async with self._connect() as containerd:
-                await self._until_ended(containerd, self._pulls[image])
-        except ContainerdUnavailable as error:
-            log.debug("the pull of %s is no longer watched: %s", image, error)
-        finally:
-            del self._pulls[image]
-            self._publish()
+    def update(self, at_work: Sequence[Progress]) -> None:
+        """Take all pulls that are at work now, oldest first."""
+        self.since = at_work[0].began_at if at_work else math.inf
+        self._pulls = {}
+        for pull in at_work:
+            if pull.root is not None and pull.has_had_lease and self._is_followed(pull.image):
+                image = ImageReference(pull.registry, pull.repository, None, pull.root)
+                self._pulls.setdefault(image, pull)
+                if self._may_begin(image):
+                    self._asked.add(image)
+                    self._tasks.create_task(self._begin_if_stored(image, pull.root), name="publish a pull")
+        for image in self._published.difference(self._pulls):
+            self._published.remove(image)
             self._versions.pull_ended(image)
+        self._facts.publish("received", (fact for image in self._published for fact in _received(self._pulls[image])))
 
-    async def _until_ended(self, containerd: Snapshots, pull: _Pull) -> None:
-        worked_at = pull.resolved_at
-        while not self._versions.is_pulled(pull.image):
-            is_extracting = await containerd.is_pulling()
-            if is_extracting and not pull.has_begun and await containerd.has(pull.root):
-                pull.has_begun = True
-                self._versions.pull_began(pull.image)
-            self._publish()
-            seconds_max = FAILED_SECONDS if pull.has_begun else BEGIN_SECONDS
-            if pull.is_working(is_extracting=is_extracting):
-                worked_at = time.monotonic()
-            elif time.monotonic() - max(worked_at, pull.resolved_at) > seconds_max:
-                return
-            await asyncio.sleep(POLL_SECONDS)
+    def _may_begin(self, image: ImageReference) -> bool:
+        taken = self._asked | self._published
+        return image not in taken and len(taken) < PUBLISHED_MAX and self._versions.is_new(image)
 
-    def _publish(self) -> None:
-        begun = (pull for pull in self._pulls.values() if pull.has_begun)
-        self._facts.publish("received", (fact for pull in begun for fact in pull.progress()))
+    async def _begin_if_stored(self, image: ImageReference, root: Digest) -> None:
+        try:
+            if await self._is_stored(root) and (pull := self._pulls.get(image)) is not None:
+                tag = None if isinstance(pull.reference, Digest) else pull.reference
+                self._published.add(image)
+                self._versions.pull_began(replace(image, tag=tag))
+        except ContainerdUnavailable as error:
+            log.debug("the pull of %s is not published yet: %s", image, error)
+        finally:
+            self._asked.remove(image)
+
+
+def _received(pull: Progress) -> Iterator[str]:
+    """The facts about the blobs of a pull."""
+    for digest, entry in pull.entries.items():
+        received = next_in_order(~entry.bits, 0) * entry.meta.chunk_size
+        yield from (has_received(digest, stop) for stop in steps_of(entry.meta.size) if stop <= received)

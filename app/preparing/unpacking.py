@@ -117,6 +117,7 @@ class Unpacker:
         copies: have the images. Their facts tell other nodes of pulls.
         is_pulled: whether containerd has an image.
         has_clients: whether clients of this node are downloading.
+        pulling_since: see `Snapshots`.
         on_written: called with each layer that containerd has got.
     """
 
@@ -128,6 +129,7 @@ class Unpacker:
         *,
         is_pulled: Callable[[ImageReference], bool],
         has_clients: Callable[[], bool],
+        pulling_since: Callable[[], float],
         on_written: Callable[[BlobDescriptor], None],
     ) -> None:
         self._settings = settings
@@ -137,7 +139,7 @@ class Unpacker:
         self._is_pulled = is_pulled
         self._has_clients = has_clients
         self._on_written = on_written
-        self._connect = partial(Snapshots, settings.containerd_socket, settings.containerd_namespace)
+        self._connect = partial(Snapshots, settings.containerd_socket, settings.containerd_namespace, pulling_since)
         self._folder = settings.containerd_content_dir
         self._plans: dict[Owner, _Plan] = {}
         self._holdings: list[_Holding] = []

@@ -40,6 +40,10 @@ There are four rules:
    request is containerd's own, unless containerd is working without the node: before its first request, after an error,
    or until it has stored a layer that bypassed the node. That time is unobserved, and has no known cause.
 
+Other packages follow these states instead of observing containerd (`Pulls.follow_work`). `app.preparing` tells other
+nodes how far a pull is, and `app.cache.transit` delays its copies. A pull that never asks the node is seen only at its
+end, so unpacking in the background also looks at containerd's snapshots before it takes a turn.
+
 The modules
 -----------
 

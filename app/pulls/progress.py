@@ -6,7 +6,9 @@ Times are in seconds since the epoch.
 from collections import defaultdict
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
+from weakref import WeakValueDictionary
 
+from app.cache.entry import Entry
 from app.containerd.store.pulls import Activity, StoredImage, StoredName
 from app.content.digest import Digest
 from app.content.reference import split_image
@@ -54,6 +56,12 @@ class Request:
             if self.resolves or pull.error == REFUSED:
                 pull.error = None
 
+    def reads(self, digest: Digest, entry: Entry) -> None:
+        """The blob is sent from this entry of the cache."""
+        for pull in self.pulls:
+            if digest in pull.blobs:
+                pull.entries[digest] = entry
+
 
 @dataclass(slots=True, eq=False)
 class Progress:
@@ -70,6 +78,7 @@ class Progress:
         has_had_lease: whether it was seen at work in the node's namespace of containerd.
         gone_at: since when it has shown no sign of life.
         own_blobs: those of its `blobs` that were requested while it was the only pull of its repository.
+        entries: those from which its blobs are sent. A strong reference would keep a deleted file open.
     """
 
     registry: str
@@ -89,6 +98,7 @@ class Progress:
     requests: set[Request] = field(default_factory=set)
     blobs: set[Digest] = field(default_factory=set)
     own_blobs: set[Digest] = field(default_factory=set)
+    entries: WeakValueDictionary[Digest, Entry] = field(default_factory=WeakValueDictionary)
     waits: defaultdict[Wait, float] = field(default_factory=lambda: defaultdict(float))
 
     @property

@@ -60,6 +60,10 @@ class Tracker:
         """Whether a pull has no final record yet, so that `check` must be called."""
         return bool(self._open or self._unread)
 
+    def at_work(self) -> list[Progress]:
+        """The open pulls that have requested a blob, oldest first. The others may only be checking a tag."""
+        return [one for one in self._open if one.blobs]
+
     def records(self, now: float) -> list[Pull]:
         """All pulls, newest first."""
         running = (self._record(one, "running", now) for one in self._open)

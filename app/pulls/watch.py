@@ -1,4 +1,4 @@
-"""Feeds the tracker with requests, listings and the time, and reports each pull that has ended."""
+"""Feeds the tracker with requests, listings and the time, and reports the pulls at work and those that have ended."""
 
 import asyncio
 import logging
@@ -18,7 +18,7 @@ from app.errors import ContentUnknown, PeerdError, UpstreamForbidden, UpstreamRe
 from app.fetching.fill import Fill
 from app.fetching.waiting import Wait
 from app.observability.metrics import Metrics
-from app.pulls.progress import REFUSED, Request
+from app.pulls.progress import REFUSED, Progress, Request
 from app.pulls.record import Pull
 from app.pulls.tracker import Tracker
 from app.server.messages import BodyBrokenOff
@@ -52,11 +52,16 @@ class Pulls:
         self._tracker = Tracker(self._ended)
         self.supplies = self._tracker.supplies
         self._followers: list[Callable[[Pull], None]] = []
+        self._work_followers: list[Callable[[Sequence[Progress]], None]] = []
         self._is_busy = asyncio.Event()
 
     def follow(self, follower: Callable[[Pull], None]) -> None:
         """Have a function called with the final record of each pull."""
         self._followers.append(follower)
+
+    def follow_work(self, follower: Callable[[Sequence[Progress]], None]) -> None:
+        """Have a function called with `Tracker.at_work` at each sample, including one after the last pull has ended."""
+        self._work_followers.append(follower)
 
     def records(self) -> list[Pull]:
         """The running and the recent pulls, newest first."""
@@ -134,6 +139,8 @@ class Pulls:
             await self._is_busy.wait()
             await asyncio.sleep(SAMPLE_SECONDS)
             self._tracker.sample(time.time())
+            for follower in self._work_followers:
+                follower(self._tracker.at_work())
             if not self._tracker.is_busy:
                 self._is_busy.clear()
 

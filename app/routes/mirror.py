@@ -116,8 +116,6 @@ async def get_manifest(
         node.shortcut.remember_manifest(request, found, headers)
     headers |= {"Content-Type": found.media_type, "Content-Length": str(len(found.data))}
     if request.method == "HEAD":
-        if clients.is_containerd(request.scope["headers"]):
-            node.own_pulls.resolved(location, found.digest)
         return Response(headers=headers)
     return _ManifestResponse(node, found, headers)
 
@@ -170,6 +168,8 @@ async def get_blob(
             found = await node.access.find(location)
         if part is not None:
             part.found(wanted)
+            if found.entry is not None:
+                part.reads(wanted, found.entry)
     headers = _headers(location.registry, wanted) | {"Accept-Ranges": "bytes"}
     if clients.is_ollama(request.scope["headers"]):
         # Ollama reads no blob from this response, only ranges from its `Location`, even if it is not a redirect.
@@ -188,7 +188,6 @@ async def get_blob(
         return Response(headers={**headers, "Content-Length": str(size), "Content-Type": _BLOB_TYPE})
     if is_pull := clients.is_containerd(request.scope["headers"]):
         found = await _for_containerd(request, found, wanted)
-        node.own_pulls.requested(location, found.entry)
     content = FoundContent(found, headers, _BLOB_TYPE, "blob", node.access, node.transfers, node.mirror_timeout)
     if is_pull:
         content = replace(content, observer=partial(node.pulls.sending, location, size))

@@ -21,7 +21,6 @@ from app.observability.recent_errors import RecentErrors
 from app.observability.savings import SavingsCounter
 from app.observability.transfers import Transfers
 from app.operations.build import Operations
-from app.preparing.own_pulls import OwnPulls
 from app.pulls.watch import Pulls
 from app.routes.responses.detours import Detours
 from app.routes.responses.mirror_timeout import MirrorTimeout
@@ -52,7 +51,6 @@ class Node:
     hubs: Mapping[str, Hub]
     operations: Operations
     goals: Overview
-    own_pulls: OwnPulls
     pulls: Pulls
     health: Health
     savings: SavingsCounter

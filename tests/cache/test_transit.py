@@ -367,17 +367,33 @@ async def test_chunk_that_is_fetched_again_while_its_memory_is_freed_keeps_its_b
         assert await layer.read() == DATA
 
 
-async def test_deleted_file_is_not_copied_while_another_layer_is_pulled(tmp_path: Path) -> None:
+async def test_deleted_file_is_not_copied_while_another_image_is_pulled(tmp_path: Path) -> None:
     async with new_layer(tmp_path) as layer:
         await layer.pull()
         await layer.delete()
         await layer.after(CALM_SECONDS - 1)
-        await layer.another("second").pull()
+        layer.core.cache.transit.note_pulls([[layer.another("second").entry]])
         await layer.after(CALM_SECONDS - 1)
         await layer.looked()
         assert layer.written == 0
         await layer.after(1)
         await until(lambda: layer.written == CHUNKS)
+
+
+@pytest.mark.parametrize("is_deleted", [False, True], ids=["stored", "discarded"])
+async def test_early_layer_of_a_long_pull_is_copied_only_after_that_pull(tmp_path: Path, is_deleted: bool) -> None:
+    async with new_layer(tmp_path) as layer:
+        await layer.pull()
+        if is_deleted:
+            await layer.delete()
+        layer.core.clock.now += 2 * LISTING_SECONDS_MAX
+        layer.core.cache.transit.note_pulls([[layer.entry]])
+        await layer.looked()
+        assert layer.written == 0
+        layer.core.clock.now += LISTING_SECONDS_MAX
+        layer.core.cache.transit.note_pulls([[layer.another("of another image").entry]])
+        await layer.ended()
+        assert layer.written == CHUNKS
 
 
 async def test_wrong_layer_is_found_in_the_file_of_containerd(tmp_path: Path) -> None:

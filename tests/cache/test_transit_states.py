@@ -34,11 +34,11 @@ COPIES = {Step.COPY_WINDOW, Step.COPY_SLOWLY, Step.COPY_KEPT}
 )
 def test_state_of_an_existing_file(examined: int, has_readers: bool, now: float, state: State) -> None:
     attempt = Attempt(chunks=2, stored=examined, resumed_at=0, grew_at=0, examined=examined)
-    assert attempt.state(now, any_grew_at=0, has_readers=has_readers) is state
+    assert attempt.state(now, any_pulled_at=0, has_readers=has_readers) is state
 
 
 @pytest.mark.parametrize(
-    ("any_grew_at", "now", "state"),
+    ("any_pulled_at", "now", "state"),
     [
         (0, CALM_SECONDS, State.DELETED),
         (0, CALM_SECONDS + 1, State.ABANDONED),
@@ -46,9 +46,9 @@ def test_state_of_an_existing_file(examined: int, has_readers: bool, now: float,
         (LISTING_SECONDS_MAX, LISTING_SECONDS_MAX, State.ABANDONED),
     ],
 )
-def test_state_of_a_deleted_file(any_grew_at: float, now: float, state: State) -> None:
+def test_state_of_a_deleted_file(any_pulled_at: float, now: float, state: State) -> None:
     attempt = Attempt(chunks=2, stored=1, resumed_at=0, grew_at=0, deleted_at=1)
-    assert attempt.state(now, any_grew_at=any_grew_at, has_readers=True) is state
+    assert attempt.state(now, any_pulled_at=any_pulled_at, has_readers=True) is state
 
 
 def steps_if(*states: State, **known: bool) -> set[Step]:

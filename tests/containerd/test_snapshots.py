@@ -1,6 +1,8 @@
 """Tests of `snapshots` with real containerd: what stays of unpacked layers, and for how long."""
 
 import asyncio
+import math
+import time
 from collections.abc import AsyncIterator
 
 import pytest
@@ -103,3 +105,15 @@ def test_restore_deletes_the_leases_of_peerd_only(containerd: Containerd) -> Non
     containerd.stop()
     result = CliRunner().invoke(main, ["hosts", "restore", *options, "--snapshots"])
     assert (result.exit_code, "will expire" in result.output) == (0, True)
+
+
+async def test_old_extraction_counts_while_its_pull_is_open(
+    containerd: Containerd, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("app.containerd.store.snapshots.PULL_SECONDS_MAX", -1.0)
+    since = time.time()
+    containerd.ctr("snapshots", "prepare", "extract-1 sha256:0")
+    async with Snapshots(containerd.socket, containerd.namespace, lambda: since) as api:
+        assert await api.is_pulling()
+        since = math.inf
+        assert not await api.is_pulling()

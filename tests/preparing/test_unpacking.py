@@ -2,6 +2,7 @@
 
 import asyncio
 import gzip
+import math
 import os
 import shutil
 import subprocess
@@ -130,6 +131,7 @@ async def running(containerd: Containerd, folder: Path, reserve: int = RESERVE) 
             copies,
             is_pulled=lambda _: False,
             has_clients=lambda: images.has_clients,
+            pulling_since=lambda: math.inf,
             on_written=lambda _: None,
         )
         tasks.create_task(unpacker.inherit(), name="inherited leases")

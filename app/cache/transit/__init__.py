@@ -17,8 +17,10 @@ counted, advertised and evicted as any others. Only their bytes may be *elsewher
     containerd's file   the file of a repeated pull has it                      that file
                         containerd lists the image, and so shares its file      none: the entry is replaced
                         containerd has deleted the file, and the node is calm   the data file, given room
-                        neither has happened within ten minutes                 the data file, given room
+                        neither has happened ten minutes after its pull         the data file, given room
     any                 the layer becomes kept content                          the data file
+
+`app.pulls` says which pulls are at work, however long they take. The node is *calm* ten seconds after the last one.
 
 So the window never limits a download: what does not fit is written twice. Prefetching only pauses while containerd is
 the slower of the two.

@@ -101,6 +101,14 @@ class Transit:
             else:
                 self._tasks.create_task(self._accompany(layer), name=f"transit of {entry.meta.key}")
 
+    def note_pulls(self, pulls: Iterable[Iterable[Entry]]) -> None:
+        """Take the entries of each pull that downloads or unpacks now. Call this often, for as long as there is one."""
+        for entries in pulls:
+            self._pulled_at = self._cache.clock()
+            for entry in entries:
+                if (layer := self._layers.get(entry)) is not None:
+                    layer.attempt.pulled_at = self._pulled_at
+
     def place(self, entry: Entry, index: int) -> None:
         """Put a chunk whose fetch begins into the window, if containerd will store it and there is room."""
         layer = self._layers.get(entry)
@@ -158,7 +166,7 @@ class Transit:
 
     def _state(self, layer: Layer) -> State:
         has_readers = bool(layer.entry.readers)
-        return layer.attempt.state(self._cache.clock(), any_grew_at=self._pulled_at, has_readers=has_readers)
+        return layer.attempt.state(self._cache.clock(), any_pulled_at=self._pulled_at, has_readers=has_readers)
 
     # The task of a layer
 
@@ -243,7 +251,7 @@ class Transit:
             layer.attempt = replace(layer.attempt, examined=0)
         if stored != layer.attempt.stored:
             layer.attempt.stored = stored
-            layer.attempt.grew_at = self._pulled_at = now
+            layer.attempt.grew_at = now
         if not status.st_nlink:
             layer.file = None
             layer.attempt.deleted_at = now

@@ -1,17 +1,18 @@
 """The states of a layer in transit, and the next step in each. Pure. Times are in seconds, by the cache's clock."""
 
+import math
 from dataclasses import dataclass
 from enum import Enum, auto
 
 STALL_SECONDS, READING_STALL_SECONDS = 5.0, 30.0
-"""If containerd's file has not grown for the first time, its pull has ended. If a client still reads the layer, the
+"""If containerd's file has not grown for the first time, its download has ended. If a client still reads the layer, the
 second applies: containerd may be waiting for a busy disk, which must not get more to write."""
 
 CALM_SECONDS = 10.0
 """A deleted file is copied this long after its deletion and the node's last pull, so that the pod starts first."""
 
 LISTING_SECONDS_MAX = 600.0
-"""How long containerd may take to unpack and list an image. It may never do so, or the image may not be shared."""
+"""How long after its own pull a layer waits to be listed, or for a calm node. The image may not be shared."""
 
 
 class State(Enum):
@@ -38,6 +39,7 @@ class Attempt:
         stored: how many chunks the file has.
         resumed_at: how many it had when it was opened.
         grew_at: when it was opened, or has last grown.
+        pulled_at: when its pull was last at work, on whichever layer.
         examined: how many of its chunks were compared with ours.
         deleted_at: when it was found deleted.
     """
@@ -46,18 +48,18 @@ class Attempt:
     stored: int
     resumed_at: int
     grew_at: float
+    pulled_at: float = -math.inf
     examined: int = 0
     deleted_at: float | None = None
 
-    def state(self, now: float, *, any_grew_at: float, has_readers: bool) -> State:
-        """`any_grew_at`: when the file of any layer has last grown."""
-        quiet_seconds = now - self.grew_at
-        if quiet_seconds >= LISTING_SECONDS_MAX:
+    def state(self, now: float, *, any_pulled_at: float, has_readers: bool) -> State:
+        """`any_pulled_at`: when any pull was last at work."""
+        if now - max(self.grew_at, self.pulled_at) >= LISTING_SECONDS_MAX:
             return State.ABANDONED
         if self.deleted_at is not None:
-            is_calm = now - max(self.deleted_at, any_grew_at) >= CALM_SECONDS
+            is_calm = now - max(self.deleted_at, any_pulled_at) >= CALM_SECONDS
             return State.ABANDONED if is_calm else State.DELETED
-        has_stalled = quiet_seconds >= (READING_STALL_SECONDS if has_readers else STALL_SECONDS)
+        has_stalled = now - self.grew_at >= (READING_STALL_SECONDS if has_readers else STALL_SECONDS)
         return State.RESTING if has_stalled or self.examined == self.chunks else State.PULLING
 
 

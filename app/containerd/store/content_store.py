@@ -154,6 +154,10 @@ class ContainerdStore:
         leases = await api.pull_leases()
         return Activity(leases, await api.downloads() if leases else {})
 
+    async def has(self, digest: Digest) -> bool:
+        """Whether containerd has a blob, shared or not. False without a connection. Raises ContainerdUnavailable."""
+        return self._api is not None and await self._api.has(digest)
+
     @asynccontextmanager
     async def running(self) -> AsyncIterator[Self]:
         """Watch containerd within this block."""

@@ -8,7 +8,7 @@ import asyncio
 import math
 import secrets
 import time
-from collections.abc import AsyncIterator, Iterable, Sequence
+from collections.abc import AsyncIterator, Callable, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -29,7 +29,7 @@ SNAPSHOTTER = "overlayfs"
 """containerd's default. Lazy ones do not unpack, and the space of the others is not on a file system to be measured."""
 
 PULL_SECONDS_MAX = 900.0
-"""A layer that has been in extraction for longer was probably left by a crash; containerd keeps those for a day."""
+"""An older extraction that belongs to no open pull was probably left by a crash; containerd keeps those for a day."""
 
 LISTED_SECONDS = 15.0
 """How long a list of extractions counts without an event. containerd 1.6 reports no garbage collection, and none tells
@@ -64,12 +64,16 @@ def new_lease_id() -> str:
 
 
 class Snapshots(ContainerdApi):
-    """One connection to a namespace of containerd. All methods raise ContainerdUnavailable if a call fails."""
+    """One connection to a namespace of containerd. All methods raise ContainerdUnavailable if a call fails.
+
+    `pulling_since` returns when the oldest open pull began, in seconds since the epoch; infinity if there is none.
+    """
 
     _timeout_seconds = 60.0
 
-    def __init__(self, socket: Path, namespace: str) -> None:
+    def __init__(self, socket: Path, namespace: str, pulling_since: Callable[[], float] = lambda: math.inf) -> None:
         super().__init__(socket, namespace)
+        self._pulling_since = pulling_since
         self._watching: asyncio.Task[None] | None = None
         self._extractions: dict[str, int] = {}
         self._listed_at = -math.inf
@@ -109,7 +113,8 @@ class Snapshots(ContainerdApi):
         return self._has_extractions()
 
     def _has_extractions(self) -> bool:
-        return any(time.time() - created_at < PULL_SECONDS_MAX for created_at in self._extractions.values())
+        earliest = max(self._started_at(), min(self._pulling_since(), time.time() - PULL_SECONDS_MAX))
+        return any(created_at >= int(earliest) for created_at in self._extractions.values())
 
     async def _watch(self) -> None:
         """Note changes of snapshots until the connection ends."""
