@@ -143,6 +143,9 @@ class MemoryFile(OpenFile):
     def __init__(self, name: str) -> None:
         super().__init__(linux.memfd_create(name))
 
+    def reserve(self, offset: int, length: int) -> None:
+        """Do nothing. Memory is allocated page by page anyway, and a separate pass for that costs CPU time."""
+
     def read_without_waiting(self, buffer: memoryview, offset: int) -> int:
         """The kernel refuses RWF_NOWAIT for these files, although they never wait."""
         return os.preadv(self._fd, [buffer], offset)

@@ -81,9 +81,12 @@ class Layer:
 
     def deleted_files(self) -> tuple[list[OpenFile], int]:
         """The deleted files that have chunks, and by how many bytes they exceed all chunks in containerd's files."""
+        sizes = {file: status.st_size for file in self.opened if not (status := os.fstat(file.fileno())).st_nlink}
+        if not sizes:  # As in each round of a pull, which must not go through all chunks.
+            return [], 0
         counts = Counter(self.entry.elsewhere.values())
         del counts[self.window.memory]
-        sizes = {file: status.st_size for file in counts if not (status := os.fstat(file.fileno())).st_nlink}
+        sizes = {file: size for file, size in sizes.items() if file in counts}
         return list(sizes), max(0, sum(sizes.values()) - counts.total() * self.entry.meta.chunk_size)
 
     def take_unused(self) -> set[OpenFile]:
