@@ -32,6 +32,8 @@ numbers, and what happens next. It never contains a credential, a signature or a
 
 from typing import Self, TypeVar
 
+from app.answered import Answered
+
 _Error = TypeVar("_Error", bound=BaseException)
 
 NODE_CREDENTIAL_ADVICE = "give the node a credential with --registry-auth, which lets every pod pull what it opens"
@@ -41,8 +43,8 @@ NODE_CREDENTIAL_ADVICE = "give the node a credential with --registry-auth, which
 class PeerdError(Exception):
     """Base of all errors that peerd raises."""
 
-    age_seconds = 0.0
-    """How long ago upstream gave this answer, if the node repeats it without a request."""
+    answered: Answered | None = None
+    """When upstream gave this answer, if the node repeats it without a request."""
 
 
 class SourceError(PeerdError):
@@ -128,7 +130,7 @@ class NodeNotLoggedIn(UpstreamRefused):
         """The same answer of upstream."""
         message = f"{refusal}; peerd has no current password from the kubelet's credential provider"
         error = cls(message, status=refusal.status, challenge=refusal.challenge)
-        error.age_seconds = refusal.age_seconds
+        error.answered = refusal.answered
         return error
 
 
@@ -220,9 +222,9 @@ def anew(error: PeerdError) -> PeerdError:
 
 
 def repeated(error: PeerdError, answered_at: float, *, now: float) -> PeerdError:
-    """`anew`, with the age of upstream's answer."""
+    """`anew`, with the date of upstream's answer."""
     copy = anew(error)
-    copy.age_seconds += now - answered_at
+    copy.answered = error.answered or Answered.ago(now - answered_at)
     return copy
 
 

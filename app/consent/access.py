@@ -182,8 +182,8 @@ class Access:
                 if self.requester is Requester.POD:  # The error would show the digest, perhaps of a private image.
                     raise tag.failure from None
                 raise
-            age_seconds = self._library.resolver.age_seconds(tag.resolution)
-            self.gate.fallbacks.served_stale("tag", location, age_seconds, tag.failure)
+            answered = self._library.resolver.answered(tag.resolution)
+            self.gate.fallbacks.served_stale("tag", location, answered, tag.failure)
         return replace(found, seen_at=tag.resolution.seen_at)
 
     async def _admitted_manifest(self, location: ManifestInRegistry) -> FoundManifest:

@@ -5,6 +5,7 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import Any, TypeVar
 
+from app.answered import Answered
 from app.consent.evidence import Evidence
 from app.consent.fallbacks import Fallbacks
 from app.consent.formats import Reach
@@ -12,7 +13,7 @@ from app.consent.ledger import Ledger
 from app.consent.memory import ConsentMemory, Granted
 from app.consent.policy import Policy
 from app.consent.rule import ANONYMOUS, Identity, reach_of
-from app.consent.subject import Answered, Authority, Inconclusive, Kept, Subject, Version, check_size
+from app.consent.subject import Authority, Inconclusive, Kept, Subject, Version, check_size
 from app.content.key import ContentKey
 from app.content.location import BlobInRegistry, ManifestInRegistry
 from app.errors import (
@@ -98,7 +99,7 @@ class Answers:
             if isinstance(error, SourceLied):
                 await self.note_page(subject, authority, identity, error)
             raise
-        answered_at = self.clock() - version.age_seconds
+        answered_at = self.clock() - (version.answered.age_seconds if version.answered else 0.0)
         self.metrics.consent("given", "upstream" if answered_at >= began else "memory")
         self.memory.put(
             subject, identity, Granted(version.key, version.size), requested_at=min(checked_at, answered_at)
@@ -122,13 +123,12 @@ class Answers:
             self.ledger.record_private(subject.scope)
         await check_size(subject, authority, version)
         if identity == ANONYMOUS or isinstance(self.memory.get(subject, identity), Granted):
-            answered = replace(self._last_answer(subject, identity), needed_credential=self._needs_credential(subject))
+            answered = replace(
+                self.memory.answered(subject, identity), needed_credential=self._needs_credential(subject)
+            )
             await self.evidence.record_grant(subject, identity, version, answered)
             self.memory.note_recorded(subject, identity, version.size, revision)
         return version
-
-    def _last_answer(self, subject: Subject[Any], identity: Identity) -> Answered:
-        return Answered.ago(self.memory.age_seconds(subject, identity))
 
     def _needs_credential(self, subject: Subject[Any]) -> bool:
         if ANONYMOUS not in subject.identities or self.ledger.record(subject.scope).is_refused:
@@ -138,7 +138,7 @@ class Answers:
     def reopen(self, subject: Subject[Any]) -> None:
         """Upstream itself has accepted an anonymous request, which ends its refusal in the scope."""
         if isinstance(self.memory.get(subject, ANONYMOUS), Granted):  # Unless it has refused one since.
-            self.ledger.record_public(subject.scope, self._last_answer(subject, ANONYMOUS))
+            self.ledger.record_public(subject.scope, self.memory.answered(subject, ANONYMOUS))
 
     async def accept_again(
         self, subject: Subject[T], authority: Authority[T], identity: Identity, version: Version[T]
@@ -208,7 +208,7 @@ class Answers:
             if subject.fixed is not None and not self._is_deleted(subject):
                 await self._ask_holder(subject, identity, subject.fixed)  # It may be a deletion all the same.
             return
-        answered = Answered.ago(answer.age_seconds)
+        answered = answer.answered or Answered.now()
         reach = reach_of(answer)
         is_missing = reach is Reach.CONTENT_UNLESS_DELETED
         if reach is Reach.SCOPE:

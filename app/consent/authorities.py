@@ -241,9 +241,9 @@ class FileAuthority(Authority[ResolvedFile]):
         return self._version(asked, known, await self._library.keys.key_in_outage(asked, known))
 
     def _version(self, asked: FileAtUrl, resolution: Resolution, key: ContentKey | None) -> Version[ResolvedFile]:
-        age_seconds = self._library.resolver.age_seconds(resolution)
+        answered = self._library.resolver.answered(resolution)
         standing = Standing.PRIVATE if is_signed(asked.url) else Standing.UNKNOWN
-        return Version(key, ResolvedFile(asked, resolution), age_seconds=age_seconds, standing=standing)
+        return Version(key, ResolvedFile(asked, resolution), answered=answered, standing=standing)
 
 
 def _seen_for_blob(stat: Stat) -> Seen:

@@ -3,10 +3,11 @@
 from dataclasses import dataclass
 from typing import Any, Protocol
 
+from app.answered import Answered
 from app.consent.formats import Reach
 from app.consent.memory import ConsentMemory, Granted
 from app.consent.rule import ANONYMOUS, Allowed, Denied, Identity, Knowledge, Verdict
-from app.consent.subject import Answered, Subject, Version
+from app.consent.subject import Subject, Version
 from app.content.key import ContentKey
 
 PUBLIC_SECONDS = 3600.0

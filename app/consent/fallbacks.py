@@ -6,12 +6,13 @@ from dataclasses import dataclass, replace
 from functools import partial
 from typing import NoReturn, TypeVar
 
+from app.answered import Answered
 from app.consent.evidence import Evidence
 from app.consent.formats import Record
 from app.consent.ledger import Ledger
 from app.consent.memory import ConsentMemory
 from app.consent.outages import SILENT_IMAGE_SECONDS, Fallback
-from app.consent.rule import ANONYMOUS, Allowed, Denied, Identity, Knowledge
+from app.consent.rule import ANONYMOUS, Allowed, Denied, Identity, Knowledge, Rebuff
 from app.consent.subject import Authority, Kept, StaleKind, Subject, Version, check_size
 from app.content.key import ContentKey
 from app.content.location import FileAtUrl
@@ -40,25 +41,23 @@ class Fallbacks:
         consulted: dict[ContentKey, Knowledge] = {}
         denied = Denied.UNKNOWN
         for identity in dict.fromkeys((subject.client, *subject.identities, subject.client.plain, ANONYMOUS)):
-            version = subject.fixed or await self._last_known(subject, authority, identity)
+            version = subject.fixed or await authority.last_known(identity)
             if version is None or (key := version.key) is None:
                 continue
             if key not in consulted:
                 consulted[key] = await self._consult(subject, key)
-            known = replace(consulted[key], standing=version.standing)
+            known = replace(consulted[key], standing=version.standing, rebuff=self._rebuff(subject, identity, version))
             if isinstance(verdict := await self.evidence.verdict(subject, identity, known), Denied):
                 denied = verdict if denied is Denied.UNKNOWN else denied
                 continue
             serve = partial(self._serve, subject, authority, identity, version, verdict)
             if not verdict.needs_outage or known.is_deleted:  # Even a healthy upstream's 404 counts as an outage then.
                 return Fallback(serve, needs_outage=False, silent_seconds=silent_seconds, is_kept=known.report.is_kept)
-            only_in_outage.append(Fallback(serve, needs_outage=True))
+            is_prompt = known.is_unguarded and known.report.is_kept  # Silence does not open an imported image.
+            only_in_outage.append(Fallback(serve, needs_outage=True, silent_seconds=silent_seconds, is_kept=is_prompt))
         if only_in_outage:
             return only_in_outage[0]
         is_kept = any(known.report.is_kept for known in consulted.values())
-        if subject.is_open_in_outage and subject.fixed is not None:
-            serve = partial(self._serve, subject, authority, ANONYMOUS, subject.fixed, Allowed())
-            return Fallback(serve, needs_outage=True, silent_seconds=silent_seconds, is_kept=is_kept)
         scopes = [self.ledger.record(subject.scope), *(known.report.scope for known in consulted.values())]
         has_grants = any(known.has_grants for known in consulted.values())
         error = _error(subject, _challenge(subject, scopes, has_grants=has_grants), silent_seconds)
@@ -83,29 +82,28 @@ class Fallbacks:
         known = replace(await self.evidence.consult(subject, version.key), is_deleted=True)
         return isinstance(await self.evidence.verdict(subject, identity, known), Allowed)
 
-    def served_stale(self, kind: StaleKind, what: object, age_seconds: float, reason: PeerdError) -> None:
+    def served_stale(self, kind: StaleKind, what: object, answered: Answered, reason: PeerdError) -> None:
         """Count and log an old version."""
         self.metrics.served_stale(kind)
-        log.warning("serving the last known version of %s, from %.0f s ago: %s", what, age_seconds, reason)
+        log.warning("serving the last known version of %s, from %.0f s ago: %s", what, answered.age_seconds, reason)
 
     async def _consult(self, subject: Subject[T], key: ContentKey) -> Knowledge:
         known = await self.evidence.consult(subject, key)
-        return replace(known, is_deleted=self.kept.is_deleted(key, subject.scope))
+        return replace(
+            known,
+            is_deleted=self.kept.is_deleted(key, subject.scope),
+            is_unguarded=subject.is_unguarded,
+            is_ready=subject.fixed is None and self.kept.is_ready(subject.scope),
+        )
 
-    async def _last_known(self, subject: Subject[T], authority: Authority[T], identity: Identity) -> Version[T] | None:
-        """The last version of a name that nodes know for an identity, unless upstream has denied it since.
-
-        Whether a kept file is gone is for its holders to find out.
-        """
+    def _rebuff(self, subject: Subject[T], identity: Identity, version: Version[T]) -> Rebuff | None:
         answer = self.memory.get(subject, identity)
-        if not isinstance(answer, PeerdError):
-            return await authority.last_known(identity)
-        if identity != ANONYMOUS or not isinstance(answer, ContentUnknown):
+        if subject.fixed is not None or not isinstance(answer, PeerdError):
             return None
-        if (version := await authority.last_known(identity)) is None:
-            return None
-        is_newer_than_404 = self.memory.get(subject, identity, version.age_seconds) is None
-        return version if is_newer_than_404 or self.kept.is_ready(subject.scope) else None
+        if not isinstance(answer, ContentUnknown):
+            return Rebuff.DENIED
+        is_later = version.answered is not None and self.memory.answered(subject, identity).at > version.answered.at
+        return Rebuff.MISSING if is_later else Rebuff.MISSING_EARLIER
 
     async def _serve(
         self,
@@ -121,7 +119,7 @@ class Fallbacks:
         if version.key is not None:
             await self.evidence.record_use(subject, identity, version.key, verdict)
         if subject.stale_kind is not None:
-            self.served_stale(subject.stale_kind, subject.location, version.age_seconds, reason)
+            self.served_stale(subject.stale_kind, subject.location, version.answered or Answered.now(), reason)
         return version
 
 

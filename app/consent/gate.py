@@ -11,6 +11,7 @@ from dataclasses import replace
 from functools import partial
 from typing import Any, TypeVar
 
+from app.answered import Answered
 from app.concurrency.single_flight import SingleFlight
 from app.consent.answers import Answers
 from app.consent.evidence import Evidence, RecentAnswers
@@ -21,7 +22,7 @@ from app.consent.outages import NoAnswer, Outages, PullStep
 from app.consent.policy import Policy
 from app.consent.repositories import scope_of
 from app.consent.rule import ANONYMOUS, Identity
-from app.consent.subject import Answered, Authority, Inconclusive, Kept, KeptTag, Subject, Version, WrongSize
+from app.consent.subject import Authority, Inconclusive, Kept, KeptTag, Subject, Version, WrongSize
 from app.content.location import BlobInRegistry, ManifestInRegistry
 from app.content.names import Name
 from app.content.source import Delegate

@@ -10,13 +10,14 @@ from dataclasses import dataclass
 from functools import partial, reduce
 from typing import Protocol
 
+from app.answered import Answered
 from app.concurrency.single_flight import SingleFlight
 from app.consent.access_list import UNDATED, AccessList
 from app.consent.formats import Line, Note, grantee_in, user_line
 from app.consent.list_files import now_ms
 from app.consent.records import Records
 from app.consent.rule import Identity
-from app.consent.subject import Answered, Kept
+from app.consent.subject import Kept
 from app.content.key import ContentKey
 from app.content.names import Name
 

@@ -6,6 +6,7 @@ from dataclasses import replace
 from functools import reduce
 from typing import Any, Protocol
 
+from app.answered import Answered
 from app.consent.access_list import AccessList
 from app.consent.formats import (
     GRANTS_MAX,
@@ -38,7 +39,7 @@ from app.consent.rule import (
     Verdict,
     decide,
 )
-from app.consent.subject import Answered, Subject, Version
+from app.consent.subject import Subject, Version
 from app.content.digest import Digest
 from app.content.key import ContentKey
 from app.content.location import FileAtUrl, ManifestInRegistry
@@ -235,7 +236,7 @@ class Ledger:
         during an outage stays open, even if the containerd that has imported it is gone.
         """
         if identity == ANONYMOUS:
-            if verdict.needs_outage and subject.fixed is not None:
+            if verdict.needs_outage and not verdict.is_by_policy and subject.fixed is not None:
                 self._grant(key, subject.scope, [opened_in(subject.scope)], None)
             return
         grantees = await self._names.of(subject, identity, is_accepted=False)

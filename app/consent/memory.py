@@ -7,6 +7,7 @@ from typing import Any
 
 from cachetools import FIFOCache
 
+from app.answered import Answered
 from app.consent.rule import Identity
 from app.consent.subject import Subject, Within
 from app.content.key import ContentKey
@@ -72,10 +73,10 @@ class ConsentMemory:
                 return None
         return decision if self._clock() - requested_at < seconds else None
 
-    def age_seconds(self, subject: Subject[Any], identity: Identity) -> float:
-        """How long ago the request for upstream's last answer was sent."""
+    def answered(self, subject: Subject[Any], identity: Identity) -> Answered:
+        """When the request for upstream's last answer was sent."""
         requested_at, _ = self._tables(subject).decisions.get(self.request(subject, identity), (self._clock(), None))
-        return self._clock() - requested_at
+        return Answered.ago(self._clock() - requested_at)
 
     def put(self, subject: Subject[Any], identity: Identity, decision: Decision, *, requested_at: float) -> None:
         """Remember the answer to a request that was sent at `requested_at`, on this memory's clock."""

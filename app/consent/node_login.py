@@ -4,11 +4,12 @@ import asyncio
 from collections.abc import Iterable
 from contextlib import suppress
 
+from app.answered import Answered
 from app.consent.copies import ACCEPTED_BEFORE, Audience, Role
 from app.consent.repositories import scope_of
 from app.consent.requests import Requests, in_repository
 from app.consent.rule import ANONYMOUS
-from app.consent.subject import Answered, Subject, Version
+from app.consent.subject import Subject, Version
 from app.content.digest import Digest
 from app.content.key import ContentKey
 from app.content.location import ManifestInRegistry

@@ -8,6 +8,7 @@ from pathlib import Path
 
 from cachetools import LRUCache
 
+from app.answered import Answered
 from app.cache.chunk_cache import ChunkCache
 from app.cache.room import table_blocks
 from app.cache.table import Kind, Table
@@ -25,7 +26,7 @@ from app.consent.formats import (
     record_text,
 )
 from app.consent.list_files import ListFiles
-from app.consent.subject import Answered, Kept
+from app.consent.subject import Kept
 from app.containerd.store.inventory import HeldImage
 from app.content.digest import Digest
 from app.content.key import ContentKey, common_name

@@ -11,6 +11,7 @@ from dataclasses import replace
 from functools import partial
 from typing import Any, Final, TypeVar
 
+from app.answered import Answered
 from app.consent.evidence import Unrecorded
 from app.consent.fallbacks import Fallbacks
 from app.consent.formats import PUBLIC, Note, Record, Report, grantee_in, node_in, opened_in, pod_with, record_id
@@ -95,11 +96,10 @@ class Rehearsal(Unrecorded):
         client = None if is_any else await self._ledger.client_of(subject, identity)
 
         def decide_with(record: Record) -> Verdict:
-            now = replace(self._knowledge(subject, key, record), standing=known.standing)
-            verdict = _for_any_accepted(now) if is_any else decide(now, subject.location.requester, client)
-            # An imported image is open only in a real outage. If upstream has it, that can give a better grant.
-            is_weak = self.is_online and now.is_fixed and verdict == Allowed(needs_outage=True)
-            return Denied.UNKNOWN if is_weak else verdict
+            now = replace(
+                self._knowledge(subject, key, record), standing=known.standing, is_unguarded=known.is_unguarded
+            )
+            return _for_any_accepted(now) if is_any else decide(now, subject.location.requester, client)
 
         verdict = decide_with(self._record(key))
         for asks_nodes in (False, True) if identity == subject.identities[-1] else ():
@@ -120,7 +120,8 @@ class Rehearsal(Unrecorded):
         scope = self._record(subject.scope) | self._closed_elsewhere.get(subject.scope, Record())
         is_listed = subject.scope in self._kept.scopes()
         report = Report(content=content, scope=scope, is_kept=True, is_in_kept_scope=is_listed)
-        return replace(self._ledger.knowledge(subject, key, report), is_deleted=not self.is_online)
+        known = self._ledger.knowledge(subject, key, report)
+        return replace(known, is_deleted=not self.is_online, needs_grant=self.is_online and known.is_fixed)
 
     async def _grants(self, subject: Subject[Any], key: ContentKey, *, asks_nodes: bool) -> Record:
         """The grants that a holding could take for some content. It takes what nodes know about the scope at once."""
@@ -186,5 +187,5 @@ class _EndlessOutage(Outages):
 
 
 class _UnreportedFallbacks(Fallbacks):
-    def served_stale(self, kind: StaleKind, what: object, age_seconds: float, reason: PeerdError) -> None:
+    def served_stale(self, kind: StaleKind, what: object, answered: Answered, reason: PeerdError) -> None:
         """No client has got anything."""

@@ -37,7 +37,7 @@ class Requests:
         manifest = ManifestAuthority(self.lookups, location, location.reference)
         subject: Subject[ManifestStat | None] = self._by_digest(location, Version(manifest.key, None))
         # A registry that is not trusted has sent the manifest itself, which is as good.
-        return replace(subject, is_trusted=True, is_open_in_outage=not self.policy.guards_digests), manifest
+        return replace(subject, is_trusted=True, is_unguarded=not self.policy.guards_digests), manifest
 
     def blob(self, location: Location) -> tuple[Subject[Stat | None], BlobAuthority]:
         """A blob, or a file that is read by the digest in its URL. That has no `headers`."""

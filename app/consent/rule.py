@@ -69,6 +69,17 @@ class Standing(Enum):
     PUBLIC = auto()
     PRIVATE = auto()
     UNKNOWN = auto()
+    IN_CLOSED_REPOSITORY = auto()
+    """It was public, but a hub has refused an anonymous request for another file of its repository."""
+
+
+class Rebuff(Enum):
+    """Upstream's last answer to the very same request for a file or a model, if that was no version."""
+
+    DENIED = auto()
+    MISSING = auto()
+    MISSING_EARLIER = auto()
+    """A 404 from before upstream named this version to some node."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -118,6 +129,9 @@ class Knowledge:
         is_fixed: whether it was requested by its digest. It then stays public, while a file or a model is public only
             until upstream refuses an anonymous request for it.
         is_deleted: whether upstream's 404 for it is a deletion, which costs a credential nothing.
+        is_unguarded: whether all clients get it during an outage, by `--consent cluster`.
+        is_ready: whether it is kept, and has passed the last check of each holder.
+        needs_grant: whether being imported is not enough, because upstream answers and can give a grant.
     """
 
     key: ContentKey
@@ -128,6 +142,10 @@ class Knowledge:
     standing: Standing = Standing.UNKNOWN
     is_fixed: bool = True
     is_deleted: bool = False
+    is_unguarded: bool = False
+    is_ready: bool = False
+    needs_grant: bool = False
+    rebuff: Rebuff | None = None
 
     @property
     def has_grants(self) -> bool:
@@ -142,10 +160,12 @@ class Allowed:
     Attributes:
         size: the content must have this size, unless it is None.
         needs_outage: whether only during an outage. A 429 or a slow response is none, and a client can cause both.
+        is_by_policy: whether only because it `is_unguarded`. That must leave no grant for a stricter policy.
     """
 
     size: int | None = None
     needs_outage: bool = False
+    is_by_policy: bool = False
 
 
 class Denied(StrEnum):
@@ -161,9 +181,18 @@ Verdict = Allowed | Denied
 
 def decide(known: Knowledge, requester: Requester, client: Grantees | None) -> Verdict:
     """Whether a client may read content without upstream's answer. An anonymous `client` is None."""
+    if _is_rebuffed(known, client):
+        return Denied.UNKNOWN
     if requester is Requester.POD and not _was_given_to_pod(known, client):
         return Denied.UNKNOWN
     return _for_anybody(known) if client is None else _for_credential(known, client)
+
+
+def _is_rebuffed(known: Knowledge, client: Grantees | None) -> bool:
+    """A 404 may refuse a credential. Whether a public file that is kept has gone is for its holders to find out."""
+    if client is not None:
+        return known.rebuff is not None
+    return known.rebuff is Rebuff.DENIED or (known.rebuff is Rebuff.MISSING and not known.is_ready)
 
 
 def _was_given_to_pod(known: Knowledge, client: Grantees | None) -> bool:
@@ -175,15 +204,17 @@ def _was_given_to_pod(known: Knowledge, client: Grantees | None) -> bool:
 
 def _for_anybody(known: Knowledge) -> Verdict:
     report = known.report
-    is_closed = report.scope.is_refused and not known.is_fixed
+    is_closed = known.standing is Standing.IN_CLOSED_REPOSITORY or (report.scope.is_refused and not known.is_fixed)
     if not is_closed:
         grantee = report.content.anonymous_in(known.scope)
         if grantee is not None and not known.access.refuses(grantee):
             return Allowed(report.content.size_for(grantee))
         if known.standing is Standing.PUBLIC:
             return Allowed()
-    if known.standing is Standing.UNKNOWN and report.is_open_in(known.scope):
+    if known.standing is Standing.UNKNOWN and report.is_open_in(known.scope) and not known.needs_grant:
         return Allowed(needs_outage=True)
+    if known.is_unguarded:
+        return Allowed(needs_outage=True, is_by_policy=True)
     return Denied.CLOSED if is_closed else Denied.UNKNOWN
 
 

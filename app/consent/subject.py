@@ -1,11 +1,11 @@
 """The gate's inputs and outputs: a `Subject` and its `Authority` go in, and a `Version` comes out."""
 
-import time
 from abc import ABC, abstractmethod
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Generic, Literal, Protocol, Self, TypeVar
+from typing import Generic, Literal, Protocol, TypeVar
 
+from app.answered import Answered
 from app.consent.formats import Record
 from app.consent.outages import SILENT_SECONDS
 from app.consent.rule import Identity, Standing
@@ -35,48 +35,18 @@ class Version(Generic[T]):
         key: identifies it in records; None if it is not stored.
         details: what the caller needs to open it. The gate only passes them on.
         size: in bytes, to which upstream has consented; None for any.
-        age_seconds: how long ago upstream named it.
+        answered: when upstream named it; None if it was requested by digest, or is not stored.
     """
 
     key: ContentKey | None
     details: T
     size: int | None = None
-    age_seconds: float = 0.0
+    answered: Answered | None = None
     standing: Standing = Standing.UNKNOWN
 
     def with_size(self, size: int | None) -> "Version[T]":
         """This version with another size. Each request needs one, and `dataclasses.replace` is slow."""
-        return Version(self.key, self.details, size, self.age_seconds, self.standing)
-
-
-@dataclass(frozen=True, slots=True)
-class Answered:
-    """When and how upstream has given an answer. A node may record it much later, when other answers are newer.
-
-    Attributes:
-        at: in seconds since the epoch.
-        is_repeated: whether it comes from this node's memory.
-        needed_credential: of consent: False if upstream might have consented to an anonymous request too.
-    """
-
-    at: float
-    is_repeated: bool = False
-    needed_credential: bool = True
-
-    @classmethod
-    def now(cls) -> Self:
-        """An answer that has just arrived."""
-        return cls(time.time())
-
-    @classmethod
-    def ago(cls, seconds: float) -> Self:
-        """An answer of this age."""
-        return cls(time.time() - seconds, is_repeated=seconds > 0)
-
-    @property
-    def date(self) -> int:
-        """As access lists have it: in milliseconds since the epoch."""
-        return int(self.at * 1000)
+        return Version(self.key, self.details, size, self.answered, self.standing)
 
 
 @dataclass(frozen=True, slots=True)
@@ -104,7 +74,7 @@ class Subject(Generic[T]):
         fixed: the content, if it was requested by digest. The gate then remembers consent, else the authority.
         stale_kind: the label in the metric for a version from `Authority.last_known`.
         is_trusted: whether the host's consent is enough to make the content public under all names.
-        is_open_in_outage: whether all clients get it during an outage.
+        is_unguarded: as in `Knowledge`.
         silent_seconds: how long to wait for upstream before the last known version is served.
         timeout_seconds: how long to wait if nothing can be served instead; None for as long as upstream takes.
     """
@@ -117,7 +87,7 @@ class Subject(Generic[T]):
     fixed: Version[T] | None = None
     stale_kind: StaleKind | None = None
     is_trusted: bool = True
-    is_open_in_outage: bool = False
+    is_unguarded: bool = False
     silent_seconds: float = SILENT_SECONDS
     timeout_seconds: float | None = None
 

@@ -4,12 +4,13 @@ from dataclasses import dataclass, replace
 from enum import Enum, auto
 from functools import partial
 
+from app.answered import Answered
 from app.consent.formats import Reach
 from app.consent.outages import SILENT_IMAGE_SECONDS, Fallback, NoAnswer, Outages, PullStep
 from app.consent.repositories import scope_of
 from app.consent.requests import Requests, in_repository
 from app.consent.rule import ANONYMOUS, Identity, reach_of
-from app.consent.subject import Answered, KeptTag, Version
+from app.consent.subject import KeptTag, Version
 from app.content.keyed_hash import KeyedHash
 from app.content.location import ManifestInRegistry
 from app.content.names import Name, Resolution
@@ -117,7 +118,7 @@ class Tags:
         credentials = [one for one in identities if one is not None and one != ANONYMOUS]
         if reach_of(answer) is Reach.SCOPE:
             for identity in credentials:
-                await self._refuse(tag, identity, Answered.ago(answer.age_seconds))
+                await self._refuse(tag, identity, answer.answered)
         # Perhaps only the tag was deleted. Consent is for the manifest that it stood for, so that decides.
         elif credentials and (known := await self._manifests.last_seen(tag)):
             subject, manifest = self._requests.manifest(replace(tag, reference=known.digest or ""))
@@ -164,8 +165,6 @@ class Tags:
         subject, manifest = self._requests.manifest(by_digest(tag, found.digest))
         if not (parts := self._gate.ledger.parts_in_containerd(found.digest, subject.scope)):
             return False
-        if subject.is_open_in_outage:
-            return True
         version: Version[ManifestStat | None] = Version(manifest.key, None)
         for identity in filter(None, (*subject.identities, await manifest.node_identity())):
             if await self._gate.fallbacks.may_read(subject, identity, version, parts):

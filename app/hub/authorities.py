@@ -1,6 +1,6 @@
 """Asks a hub for the gate of `app.consent`: about a whole repository, or about a single request."""
 
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import TypeVar
 
 from app.consent.gate import Gate
@@ -75,7 +75,7 @@ class RepositoryAuthority(Authority[Listed]):
 
 
 @dataclass(frozen=True, slots=True)
-class Answered:
+class Responded:
     """The hub's response for a client: the target at its commit, and the credential that was needed, if any."""
 
     target: Target
@@ -94,7 +94,7 @@ class Answered:
         )
 
 
-class ResponseAuthority(Authority[Answered]):
+class ResponseAuthority(Authority[Responded]):
     """A single request of a client with this `authorization`. `repository` is the scope of its repository at `host`."""
 
     def __init__(
@@ -107,7 +107,7 @@ class ResponseAuthority(Authority[Answered]):
         self._repository = repository
         self._host = host
 
-    async def ask(self, identity: Identity) -> Version[Answered]:
+    async def ask(self, identity: Identity) -> Version[Responded]:
         """See `Authority`. An error of the hub that is no refusal is a version too."""
         credential = identity.authorization
         try:
@@ -116,26 +116,27 @@ class ResponseAuthority(Authority[Answered]):
         except HubRefused as error:
             if error.response.is_refusal:
                 raise
-            return Version(None, Answered(self._target, Stored(error.response), None))
+            return Version(None, Responded(self._target, Stored(error.response), None))
         if credential != self._authorization:  # The client's token may get more than this anonymous response.
             if stored.response.is_refusal:
                 raise HubRefused(stored.response)
             if stored.response.is_masked:
                 raise Inconclusive("the hub hides the hashes of files from anonymous requests")
-        return _version(self._memory, found, Answered(pinned, stored, credential), is_private=credential is not None)
+        return _version(self._memory, found, Responded(pinned, stored, credential), is_private=credential is not None)
 
-    async def last_known(self, identity: Identity) -> Version[Answered] | None:
+    async def last_known(self, identity: Identity) -> Version[Responded] | None:
         """See `Authority`."""
         is_private = identity != ANONYMOUS
         pinned = await self._memory.last_commit(self._target, is_private=is_private)
         if pinned is None or (known := await self._memory.last_response(pinned, is_private=is_private)) is None:
             return None
-        answered = Answered(pinned, known[0], identity.authorization)
-        version = _version(self._memory, known[1], answered, is_private=is_private)
+        responded = Responded(pinned, known[0], identity.authorization)
+        version = _version(self._memory, known[1], responded, is_private=is_private)
         if is_private or version.key is None or not self._target.is_file or is_card(self._target.path):
             return version
         # A file that was public may not be any more. The refusal of any file of its repository shows that.
-        return None if await self._gate.ledger.is_closed(version.key, self._repository, self._host) else version
+        is_closed = await self._gate.ledger.is_closed(version.key, self._repository, self._host)
+        return replace(version, standing=Standing.IN_CLOSED_REPOSITORY) if is_closed else version
 
 
 def _version(memory: HubMemory, found: Resolution, details: T, *, is_private: bool) -> Version[T]:
@@ -145,6 +146,6 @@ def _version(memory: HubMemory, found: Resolution, details: T, *, is_private: bo
     return Version(
         ContentKey.of_digest(found.digest),
         details,
-        age_seconds=memory.age_seconds(found),
+        answered=memory.answered(found),
         standing=Standing.PRIVATE if is_private else Standing.PUBLIC,
     )

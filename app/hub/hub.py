@@ -25,7 +25,7 @@ from app.content.location import FileAtUrl
 from app.content.names import Name
 from app.content.requester import Requester
 from app.errors import BadRequest, ContentUnknown, SourceLied, UpstreamForbidden, UpstreamRefused, UpstreamUnavailable
-from app.hub.authorities import Answered, Listed, RepositoryAuthority, ResponseAuthority
+from app.hub.authorities import Listed, RepositoryAuthority, Responded, ResponseAuthority
 from app.hub.files import HubFile, HubFiles
 from app.hub.formats import LISTING_TYPE, RESPONSE_TYPE, repository_scope, request_scope
 from app.hub.listing import Listing, asked_paths, is_card
@@ -226,10 +226,10 @@ class Hub:
 
     # Consent to a single request
 
-    async def _admit(self, target: Target, authorization: str | None) -> Answered:
+    async def _admit(self, target: Target, authorization: str | None) -> Responded:
         """The successful response that this client may read."""
         scope = request_scope(self.source.url, target)
-        subject: Subject[Answered] = self._subject(str(target), scope, authorization)
+        subject: Subject[Responded] = self._subject(str(target), scope, authorization)
         # The client may already have waited for a listing.
         subject = replace(subject, within=self._within(target), silent_seconds=SILENT_SECONDS - LISTING_SECONDS)
         authority = ResponseAuthority(

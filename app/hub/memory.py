@@ -14,6 +14,7 @@ from urllib.parse import unquote
 
 from cachetools import LRUCache, TTLCache
 
+from app.answered import Answered
 from app.cache.entry import Entry
 from app.cache.layout import Meta
 from app.cache.small import store
@@ -242,9 +243,9 @@ class HubMemory:
         stored = await self._read(found, is_private=is_private)
         return None if found is None or stored is None else (stored, found)
 
-    def age_seconds(self, found: Resolution) -> float:
-        """How long ago the hub gave a response."""
-        return self._resolver.age_seconds(found)
+    def answered(self, found: Resolution) -> Answered:
+        """When the hub gave a response."""
+        return self._resolver.answered(found)
 
     @contextlib.asynccontextmanager
     async def streamed(self, stored: Stored) -> AsyncIterator[Streamed]:

@@ -6,6 +6,7 @@ Answers requests from the listing, in any spelling.
 from contextlib import suppress
 from dataclasses import dataclass
 
+from app.answered import Answered
 from app.consent.access import Access
 from app.consent.outages import Fallback, NoAnswer
 from app.content.location import FileAtUrl
@@ -99,8 +100,8 @@ class Repository:
             known = await self.memory.last_response(target, is_private=self.version.is_private)
 
             async def serve(reason: PeerdError) -> Stored:
-                age_seconds = self.memory.age_seconds(known[1]) if known else 0.0
-                self.access.gate.fallbacks.served_stale("model", location, age_seconds, reason)
+                answered = self.memory.answered(known[1]) if known else Answered.now()
+                self.access.gate.fallbacks.served_stale("model", location, answered, reason)
                 return await without_hub(known)
 
             return Fallback(serve, needs_outage=known is None, is_reusable=False)

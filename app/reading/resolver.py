@@ -15,6 +15,7 @@ from weakref import WeakValueDictionary
 
 from cachetools import TTLCache
 
+from app.answered import Answered
 from app.cache import advertised
 from app.cache.advertised import HeldListener
 from app.cache.table import NameTable
@@ -266,6 +267,10 @@ class Resolver:
     def age_seconds(self, resolution: Resolution) -> float:
         """How long ago upstream gave a resolution. The clock of another node may be ahead."""
         return max(0.0, self.clock() - resolution.seen_at)
+
+    def answered(self, resolution: Resolution) -> Answered:
+        """The same as a date."""
+        return Answered.ago(self.age_seconds(resolution))
 
     async def forget(self, name: Name) -> None:
         """Delete the resolution of a name that upstream does not know any more."""

@@ -15,6 +15,7 @@ from urllib.parse import urlencode, urlsplit
 from cachetools import TTLCache
 
 from app import docker_hub
+from app.answered import Answered
 from app.concurrency.followed import Followed
 from app.content.digest import Digest
 from app.content.json_text import parsed
@@ -434,7 +435,7 @@ class Registry:
             hop, answer = await ask(hop, send, guard=self._guard, budget=budget, log_in=log_in, by_registry=True)
         except UpstreamRefused as error:
             # By a token server, and so for the whole repository. ghcr.io answers 403 for private ones.
-            raise _refusal(str(error), 401, scope, log_in, error.age_seconds) from error
+            raise _refusal(str(error), 401, scope, log_in, error.answered) from error
         if answer.status in (401, 403):
             raise _refusal(refusal_text(answer, str(scope.url)), answer.status, scope, log_in)
         return hop, answer
@@ -496,7 +497,8 @@ def _most_telling(failures: Collection[_Outcome]) -> _Outcome:
     """Of several errors of its kind, it is only as old as the newest."""
     failure = min(failures, key=_rank)
     if isinstance(failure, PeerdError):
-        failure.age_seconds = min(one.age_seconds for one in failures if isinstance(one, type(failure)))
+        dates = [one.answered for one in failures if isinstance(one, type(failure))]
+        failure.answered = max(filter(None, dates), key=lambda one: one.at) if all(dates) else None
     return failure
 
 
@@ -512,11 +514,13 @@ def _takes_pull_secrets(registry: str | None, url: UpstreamUrl) -> bool:
     return url.referrer == url.origin or (registry is not None and is_host_of(registry, url.origin.host))
 
 
-def _refusal(text: str, status: int, scope: LoginScope, log_in: LogIns, age_seconds: float = 0.0) -> UpstreamRefused:
+def _refusal(
+    text: str, status: int, scope: LoginScope, log_in: LogIns, answered: Answered | None = None
+) -> UpstreamRefused:
     """The error for a refused request. It has a challenge only if the client's secret is meant for this host."""
     challenge = log_in.challenge if _takes_pull_secrets(scope.registry, scope.url) else None
     refusal = UpstreamRefused(text, status=status, challenge=challenge)
-    refusal.age_seconds = age_seconds
+    refusal.answered = answered
     return refusal
 
 

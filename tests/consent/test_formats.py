@@ -6,12 +6,13 @@ from pathlib import Path
 
 import pytest
 
+from app.answered import Answered
 from app.consent import formats
 from app.consent.access_list import AccessList
 from app.consent.formats import Line, Note, Reach, Record, Report, record_text, user_in, user_line
 from app.consent.repositories import full_name
 from app.consent.rule import ANONYMOUS, Identity
-from app.consent.subject import Answered, Version
+from app.consent.subject import Version
 from app.content.key import ContentKey
 from app.content.requester import Requester
 from app.errors import UpstreamRefused

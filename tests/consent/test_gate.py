@@ -6,12 +6,13 @@ from unittest.mock import patch
 
 import pytest
 
+from app.answered import Answered
 from app.consent.evidence import PUBLIC_SECONDS
 from app.consent.formats import GRANTS_MAX, Record
 from app.consent.grantees import GranteeNames
 from app.consent.policy import POLICIES, Mode
 from app.consent.rule import ANONYMOUS, Allowed, Denied, Identity
-from app.consent.subject import Answered, Version
+from app.consent.subject import Version
 from app.content.key import ContentKey
 from app.content.requester import Requester
 from app.errors import ContentUnknown, Unobtainable, UpstreamUnavailable

@@ -9,6 +9,7 @@ from unittest.mock import Mock, patch
 
 import pytest
 
+from app.answered import Answered
 from app.cache.chunk_cache import ChunkCache
 from app.concurrency.tasks import Tasks
 from app.consent.copies import Audience, Closed, Open
@@ -16,7 +17,6 @@ from app.consent.formats import grantee_in
 from app.consent.holders import HOLDERS_ASKED_MAX
 from app.consent.policy import Mode
 from app.consent.rule import ANONYMOUS, Identity
-from app.consent.subject import Answered
 from app.content.digest import Digest
 from app.content.key import ContentKey
 from app.errors import ContentUnknown, SourceLied, UpstreamDown, UpstreamUnavailable

@@ -6,13 +6,13 @@ from unittest.mock import patch
 
 import pytest
 
+from app.answered import Answered
 from app.cache.chunk_cache import ChunkCache
 from app.cache.layout import Meta
 from app.cache.small import store
 from app.concurrency.threads import Threads
 from app.consent.formats import Record
 from app.consent.records import Records, Refusals
-from app.consent.subject import Answered
 from app.content.digest import Digest
 from app.content.key import ContentKey
 from app.content.names import Name

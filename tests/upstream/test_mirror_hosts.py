@@ -158,17 +158,17 @@ async def test_refusal_does_not_wait_for_a_busy_cache(hosts: Hosts, status: int)
     assert len(hosts.cache.asked) == 1
 
 
-@pytest.mark.parametrize(("status", "age_seconds"), [(401, 1.0), (403, 0.0)], ids=["repeated", "asked again"])
-async def test_refusal_is_as_old_as_the_newest_of_all_hosts(hosts: Hosts, status: int, age_seconds: float) -> None:
+@pytest.mark.parametrize(("status", "is_old"), [(401, True), (403, False)], ids=["repeated", "asked again"])
+async def test_refusal_is_as_old_as_the_newest_of_all_hosts(hosts: Hosts, status: int, is_old: bool) -> None:
     now = [0.0]
     hosts.scripts |= {"cache": always(response(401)), "registry": always(response(status))}
     source = await hosts.open(retries=RetryPolicy(clock=lambda: now[0]))
-    ages = []
+    dates = []
     for now[0] in (0.0, 1.0):
         with pytest.raises(UpstreamRefused) as refused:
             await source.manifest(manifest(NAME))
-        ages.append(refused.value.age_seconds)
-    assert ages == [0.0, age_seconds]
+        dates.append(refused.value.answered)
+    assert [one and one.age_seconds >= 1.0 for one in dates] == [None, is_old or None]
 
 
 async def test_busy_cache_is_waited_for_if_no_other_host_helps(hosts: Hosts) -> None:
