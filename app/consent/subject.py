@@ -147,10 +147,16 @@ async def check_size(subject: Subject[T], authority: Authority[T], version: Vers
 
 @dataclass(frozen=True, slots=True)
 class KeptTag:
-    """`was_named`: whether a holder has got it from upstream. If not, only containerd may have a way there."""
+    """The kept version of a tag.
+
+    Attributes:
+        was_named: whether a holder has got it from upstream. If not, only containerd may have a way there.
+        is_pinned: whether the entry is `tag@digest`, so that holders do not follow the tag.
+    """
 
     resolution: Resolution
     was_named: bool = False
+    is_pinned: bool = False
 
 
 class Kept(Protocol):

@@ -91,7 +91,7 @@ class Tags:
         except SourceLied as error:
             if staleness is Staleness.NEVER or (kept := await self._kept(tag)) is None:
                 raise NoAnswer(error, is_outage=False) from None
-            return ResolvedTag(await self._newest(tag, kept.resolution), error)
+            return ResolvedTag(await self._newest(tag, kept), error)
         except UpstreamUnavailable as error:
             raise NoAnswer(error, is_outage=isinstance(error, UpstreamDown)) from None
 
@@ -134,7 +134,7 @@ class Tags:
         is_kept = kept is not None and kept.was_named
         if not (staleness.is_last_resort or is_kept):
             return None
-        if (known := await (self._newest(tag, kept.resolution) if kept else self._last_known(tag))) is None:
+        if (known := await (self._newest(tag, kept) if kept else self._last_known(tag))) is None:
             return None
 
         async def serve(reason: PeerdError) -> ResolvedTag:
@@ -150,7 +150,10 @@ class Tags:
     async def _last_known(self, tag: ManifestInRegistry) -> Resolution | None:
         return await self._manifests.last_whole(tag, partial(self._is_here, tag))
 
-    async def _newest(self, tag: ManifestInRegistry, kept: Resolution) -> Resolution:
+    async def _newest(self, tag: ManifestInRegistry, kept_tag: KeptTag) -> Resolution:
+        kept = kept_tag.resolution
+        if kept_tag.is_pinned:
+            return await self._last_known(tag) or kept
         is_here = partial(self._is_here, tag)
         if (seen := await self._manifests.last_known(tag, is_here)) is None:
             return kept

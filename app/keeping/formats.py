@@ -122,7 +122,7 @@ class Holding:
         is_deleted: whether it is an image for which upstream's last answer was 404.
         subject: `Goal.subject`; None if release 0.4.0 or an earlier one has stored it.
         names: what leads to this version without upstream: `Resolution.to_json` by `Name.identity`.
-        was_named: whether a holder has resolved an image's tag to this version at upstream. Not stored up to 0.6.0.
+        was_named: whether a holder has resolved an image's entry to this version at upstream. Not stored up to 0.6.0.
         records: who may read its parts, by `record_id`. Releases up to 0.6.0 have them only in a table that forgets.
     """
 

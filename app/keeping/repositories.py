@@ -110,7 +110,7 @@ class KeptRepositories:
         """See `Kept`."""
         for goal, image in self._list.images_of(tag):
             if image.digest is not None:
-                return KeptTag(Resolution(None, image.digest))
+                return KeptTag(Resolution(None, image.digest), await self._versions.was_named(goal), is_pinned=True)
             if (found := version_to_keep(await self._versions.of_holders(goal), None)) is not None:
                 return KeptTag(Resolution(None, Digest.parse(found.version), seen_at=found.seen_at), found.was_named)
         return None

@@ -94,6 +94,10 @@ class KeptVersions:
                         )
         return found or ([SeenVersion(held.version, held.seen_at)] if held else [])
 
+    async def was_named(self, goal: Goal) -> bool:
+        """`Holding.was_named` among the holders of an image with a digest."""
+        return any(one.was_named for one in await self.of_holders(goal))
+
     def _of_other_platforms(self) -> frozenset[str]:
         """Nodes up to 0.4.0 name none, so they may have this one."""
         nodes = self.list.facts.nodes

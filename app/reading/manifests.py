@@ -118,19 +118,20 @@ class Manifests:
     async def last_whole(self, location: ManifestInRegistry, is_here: Usable) -> Resolution | None:
         """The newest version of a tag that `is_here`, or that nodes have completely; or else the `last_known` one.
 
-        Without any, it is the version that is kept as `tag@digest`.
+        A version that is kept as `tag@digest` counts as the oldest, because the tag may have moved before it was kept.
         """
         name = _name(location)
-        if (last := await self.last_known(location, is_here)) is None:
-            return next(iter(await self._resolver.known(Name.of_kept(Name.of_deleted(name)))), None)
-        known = await self._resolver.known(name, Name.of_pulled(name), Name.of_former(name), thorough=True)
+        seen = []
+        if (last := await self.last_known(location, is_here)) is not None:
+            seen = [last, *await self._resolver.known(name, Name.of_pulled(name), Name.of_former(name), thorough=True)]
+        pinned = await self._resolver.known(Name.of_kept(Name.of_deleted(name)), thorough=True)
         versions: dict[Digest | None, Resolution] = {}
-        for one in sorted([last, *known], key=lambda one: one.seen_at, reverse=True):
+        for one in (*sorted(seen, key=lambda one: one.seen_at, reverse=True), *pinned):
             versions.setdefault(one.digest, one)
         for one in versions.values() if len(versions) > 1 else ():
             if await is_here(one) or await self._is_whole(location, one, self._sources.catalogues):
                 return one
-        return last
+        return last or next(iter(pinned), None)
 
     async def _is_whole(self, tag: ManifestInRegistry, version: Resolution, others: Sequence[Catalogue]) -> bool:
         """Whether this node's cache and `others` have all that this platform needs of a version."""

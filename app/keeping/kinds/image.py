@@ -56,9 +56,9 @@ class KeptImage(KeptContent):
 
     async def _ask_for_digest(self, progress: Progress) -> SeenVersion:
         """It cannot change, so while all is well, one node is enough to notice its deletion."""
-        version = SeenVersion(str(self._image.digest), time.time())
+        version = SeenVersion(str(self._image.digest), time.time(), was_named=self._tools.pull_through)
         held = self.held
-        is_well = progress.is_steady and held is not None and not held.is_deleted
+        is_well = progress.is_steady and held is not None and held.was_named and not held.is_deleted
         if self._tools.pull_through and (not is_well or self._list.is_first_holder(self.goal)):
             await self._tools.upstream.manifest_stat(self._image.location)
         return version
@@ -89,8 +89,10 @@ class KeptImage(KeptContent):
         return Deleted(version, is_confirmed=is_missing)
 
     async def _kept_versions(self, progress: Progress) -> list[SeenVersion]:
-        digest = self._image.digest
-        kept = [SeenVersion(str(digest), 0.0)] if digest else await self._versions.of_holders(self.goal)
+        if (digest := self._image.digest) is not None:
+            kept = [SeenVersion(str(digest), 0.0, await self._versions.was_named(self.goal))]
+        else:
+            kept = await self._versions.of_holders(self.goal)
         if (held := self.held) is not None and not progress.failures:  # A damaged copy may be repaired from containerd.
             kept.append(SeenVersion(held.version, held.seen_at, held.was_named))
         return kept

@@ -189,10 +189,8 @@ class Clients:
             headers = {"User-Agent": "docker/27"}
         elif is_prompt and self._upstream.outage in (DROPS, HANGS):  # containerd would not return from the registry.
             headers["Cache-Control"] = "max-stale=0"
-        digest = visit.machine.pinned.get(tag)
-        # While the list has an invalid entry, the one without the digest remains too, and may be the one that is ready.
-        is_by_tag = digest is None or (visit.machine.has_typo and digest != ready.id)
-        path = _path(tag) if is_by_tag else ready.path(digest)
+        is_pinned = visit.machine.pinned.get(tag) == ready.id
+        path = ready.path(ready.id) if is_pinned and not self._world.ready.is_only_whole_one(ready) else _path(tag)
         sends = visit.user if visit.is_at_pod_listener else None  # containerd waits for a challenge.
         secret = visit.user and (basic(visit.user, password) if is_lasting(visit.user) else login(visit.user))
         headers |= {"Authorization": secret} if sends else {}

@@ -80,6 +80,14 @@ EXAMPLES = {
     "entry-loses-its-digest-just-before-an-outage": _history(
         _listed(OPEN, "x"), _step("pin", OPEN, then=6), _step("pin", OPEN), pools="xy"
     ),
+    "scanner-sees-that-a-pinned-tag-has-moved": _history(
+        _listed(OPEN, "x"),
+        _step("pin", OPEN, then=9),
+        _step("push", OPEN, then=2),
+        _step("look_up", ALL, OPEN, then=1),
+        pools="xy",
+        tried_in=(HANGS,),
+    ),
     "file-server-sends-a-page": _history(_listed(FILE, "x"), _step("outage", PAGE, then=8), PRESS, pools="xy"),
     "file-is-missing-just-before-an-outage": _history(
         _listed(FILE, "x"),

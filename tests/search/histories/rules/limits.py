@@ -57,7 +57,6 @@ class Limit(Enum):
     # The list
 
     UNCLEAR_EDIT = RULES, "or peerd has restarted since, all entries of that repository are replacements"
-    LIST_DELAY = RULES, "A change reaches the nodes in about a minute."
     LISTS_DIFFER = RULES, "give all nodes the same `keep` in `--keep-file`"
     INVALID_ENTRY = RULES, "No entry is removed until you correct it."
     EMPTY_FILE = RULES, "Empty the file | Nothing changes."

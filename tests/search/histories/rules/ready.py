@@ -6,7 +6,7 @@ from dataclasses import dataclass, replace
 from typing import Any
 
 from tests.search.histories.combinations import LOCAL, POD, WITH_SECRET
-from tests.search.histories.machine import EACH_POOL, INTERVAL_SECONDS, LIST_SECONDS, Machine
+from tests.search.histories.machine import EACH_POOL, INTERVAL_SECONDS, Machine
 from tests.search.histories.rules.kept import ANSWER_SECONDS
 from tests.search.histories.rules.limits import Limit, first_of
 from tests.search.histories.rules.violations import Violation, Visit
@@ -45,11 +45,16 @@ class Promise:
         return f"{self.version} for {self.client} {self.users} at {self.machine.name}"
 
 
+def _as_listed(machine: Machine, version: Version) -> tuple[Machine, Version, str | None]:
+    return machine, version, machine.pinned.get(version.tag)
+
+
 class Ready:
     def __init__(self, world: Any) -> None:
         self._world, self._upstream, self._machines = world, world.upstream, world.machines.values()
         self._kept = world.kept
-        self._named: set[tuple[Machine, Version]] = set()
+        self._named: set[tuple[Machine, Version, str | None]] = set()
+        """With the digest in the entry, because an edit of that makes it another entry."""
         self._has_nodes_grant: dict[tuple[Machine, Version], bool] = {}
         """Whether a holder was accepted with the credential of the nodes, or could learn from one that was."""
 
@@ -61,16 +66,12 @@ class Ready:
         return (machine, version) in self._has_nodes_grant
 
     def check(self) -> None:
-        self._named = {(one, version) for one, version in self._named if version in one.ready() and not one.pinned}
+        self._named &= {_as_listed(one, version) for one in self._machines for version in one.ready()}
         for machine in self._machines:
             for version, audience in machine.ready().items():
                 self._check_audience(machine, version, audience)
-                if (
-                    self._world.is_settled
-                    and not any(one.why for one in self._reports(machine, version))
-                    and not machine.pinned
-                ):
-                    self._named.add((machine, version))
+                if self._is_named_now(machine, version):
+                    self._named.add(_as_listed(machine, version))
                 if not machine.has(version):
                     limit = first_of({Limit.DAMAGED: self._kept.has_unnoticed_rot(machine, version.tag)})
                     self._world.excuse(
@@ -80,6 +81,12 @@ class Ready:
                     self._has_nodes_grant[machine, version] = True
                 elif not self.was_ready(machine, version):
                     self._has_nodes_grant[machine, version] = self._can_inherit(machine, version)
+
+    def _is_named_now(self, machine: Machine, version: Version) -> bool:
+        """While the list has an invalid entry, the ready one may be from before a digest was added."""
+        has_two_entries = machine.has_typo and version.tag in machine.pinned
+        has_remark = any(one.why for one in self._reports(machine, version))
+        return self._world.is_settled and not (has_two_entries or has_remark)
 
     def _check_audience(self, machine: Machine, version: Version, audience: str | None) -> None:
         """It must not be too narrow. The `promises` show whether it is too wide."""
@@ -182,9 +189,16 @@ class Ready:
             one for holder in holders for one in holder.reports() if (one.state, one.version) == ("ready", version.id)
         ]
 
+    def is_only_whole_one(self, version: Version) -> bool:
+        """Whether its tag can stand for no other version in an outage, because none was downloaded."""
+        others = [one for one in self._upstream.pushed[version.tag] if one != version]
+        blobs = {one.own_blob(architecture) for one in others for architecture in one.by_platform}
+        is_pulled = any(image in others for one in self._machines for image, _ in one.containerd.stored.values())
+        return not is_pulled and not any(one.reference in blobs for one in self._upstream.answers)
+
     def was_named(self, version: Version) -> bool:
         """Whether all copies of a tag were ready while the registry named them."""
-        return all(copy in self._named for copy in self._kept.copies(version.tag).items())
+        return all(_as_listed(*copy) in self._named for copy in self._kept.copies(version.tag).items())
 
     def seconds_until_due(self, promise: Promise) -> float:
         """Until a node asks upstream again, and so meets the outage. With a credential, it asks at once."""
@@ -223,7 +237,6 @@ class Ready:
         tag = version.tag
         return first_of(
             {
-                Limit.LIST_DELAY: time.monotonic() <= machine.list_written_at + LIST_SECONDS,
                 Limit.UNUSABLE_LIST: machine.is_list_empty,
                 Limit.DELETED_FILE: not is_image(tag) and tag not in self._upstream.tags,
                 Limit.GIVING_WAY: self._kept.may_be_giving_way(tag),
