@@ -66,6 +66,11 @@ class Answers:
             return None
         return decision if isinstance(decision, self.policy.repeated_refusals) else None
 
+    def was_refused(self, subject: Subject[Any]) -> bool:
+        """Whether upstream has refused the last anonymous request in a scope, or the last one like this."""
+        is_remembered = isinstance(self.memory.get(subject, ANONYMOUS), UpstreamRefused)
+        return is_remembered or self.ledger.record(subject.scope).is_refused
+
     # Asking
 
     async def ask(self, subject: Subject[T], authority: Authority[T], identity: Identity) -> Version[T]:

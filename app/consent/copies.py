@@ -181,6 +181,8 @@ class _Trial:
                 return Closed(
                     "no node has seen upstream give all of it to anybody, or to a credential that still counts"
                 )
+            case Denied.CLOSED if nodes := self.copies.kept.closed_on(self.copy.scope):
+                return Closed(f"{Denied.CLOSED}, as the node {min(nodes)} has recorded")
             case denial:
                 return Closed(denial)
 

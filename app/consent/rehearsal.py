@@ -118,6 +118,8 @@ class Rehearsal(Unrecorded):
 
     def _knowledge(self, subject: Subject[Any], key: ContentKey, content: Record) -> Knowledge:
         scope = self._record(subject.scope) | self._closed_elsewhere.get(subject.scope, Record())
+        if subject.fixed is None and self._kept.closed_on(subject.scope):
+            scope |= Record(is_refused=True)
         is_listed = subject.scope in self._kept.scopes()
         report = Report(content=content, scope=scope, is_kept=True, is_in_kept_scope=is_listed)
         known = self._ledger.knowledge(subject, key, report)

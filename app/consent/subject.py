@@ -177,6 +177,9 @@ class Kept(Protocol):
     def is_ready(self, scope: Name) -> bool:
         """Whether a scope has holders, and none of them has failed its last check, for example with a 404."""
 
+    def closed_on(self, scope: Name) -> Collection[str]:
+        """The other live nodes that would deny a listed file or model to anonymous clients in an outage."""
+
     def keepers(self, key: ContentKey, scope: Name) -> Sequence[Collection[str]]:
         """Groups of live nodes that may keep some content as a part of a scope. Ask some of each to find one.
 

@@ -162,6 +162,11 @@ class Hub:
             await self._open(tree, authorization)
             raise
 
+    async def reopen(self, tree: Target) -> None:
+        """If the hub has refused an anonymous request for a repository, repeat it."""
+        if self.access.gate.answers.was_refused(self._whole(tree, None)):
+            await self._open(tree, None)
+
     async def grantees(self, tree: Target, commit: str) -> tuple[str, ...]:
         """The fingerprints of the tokens that this node has seen accepted for a private commit, for `copied_files`."""
         version = await self._last_private(tree, commit)
@@ -196,9 +201,7 @@ class Hub:
 
     async def _open(self, target: Target, authorization: str | None, seconds: float | None = None) -> Repository | None:
         """The repository of a target, if the client may read all of it. If not, the single request gets the reason."""
-        # The gate tells subjects apart by their URL, and no single request has this one.
-        url = f"{target.description.repository}/commits/{target.description.revision}"
-        subject: Subject[Listed] = self._subject(url, self._scope(target), authorization)
+        subject = self._whole(target, authorization)
         authority = RepositoryAuthority(self.memory, target)
         try:
             return await self._opened(
@@ -206,6 +209,11 @@ class Hub:
             )
         except (Unlisted, HubRefused, UpstreamUnavailable, UpstreamForbidden, SourceLied):
             return None
+
+    def _whole(self, target: Target, authorization: str | None) -> Subject[Listed]:
+        # The gate tells subjects apart by their URL, and no single request has this one.
+        url = f"{target.description.repository}/commits/{target.description.revision}"
+        return self._subject(url, self._scope(target), authorization)
 
     async def _last_private(self, tree: Target, commit: str) -> Version[Listed] | None:
         return await RepositoryAuthority(self.memory, tree.at(commit)).last_listed(None, is_private=True)

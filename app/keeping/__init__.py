@@ -105,6 +105,6 @@ The modules
     copies         `holdings` protects them, and `releases` gives them up
     other nodes    `versions` asks holders, and `parts` upstream on their behalf
     reports        `overview` collects them, and `rows` combines them
-    for consent    `repositories` says what is listed, and which nodes hold it
+    for consent    `repositories` says what is listed, and which nodes hold it; `reopening` ends outdated refusals
     no I/O         `rules` has the decisions, `goal` the state, and `formats` what is stored or sent
 """

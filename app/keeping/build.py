@@ -19,6 +19,7 @@ from app.keeping.listing.following import ReadLabels, follow_file, follow_labels
 from app.keeping.listing.kept_list import KeptList
 from app.keeping.overview import Overview
 from app.keeping.releases import Releases
+from app.keeping.reopening import Reopening
 from app.keeping.repositories import KeptRepositories, scope_of_entry
 from app.keeping.versions import KeptVersions
 from app.operations.puller import Puller
@@ -96,6 +97,9 @@ class Keeping:
             tasks.keep_running(kept.holdings.hash_regularly, name="hashing kept content")
             releases = Releases(self._versions, fetcher.is_at_upstream, interval_seconds=interval, rng=rng)
             tasks.keep_running(releases.run, name="releases of kept content")
+            reopening = Reopening(tools, interval_seconds=interval)
+            tasks.keep_running(reopening.announce, name="closed kept content")
+            tasks.keep_running(reopening.ask_again, name="reopening kept content")
             tasks.keep_running(keeper.run, name="kept goals")
         overview = Overview(
             keeper, preparing.preparer, self._versions, self._others, consent.records, consent=settings.consent

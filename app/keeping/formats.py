@@ -40,6 +40,7 @@ class Statement(StrEnum):
     DELETED = "keeps the deleted digest"
     ACCESS = "holds the access to"
     PART = "keeps the digest"
+    CLOSED = "denies anonymous requests in"
 
     def about(self, *subject: str) -> str:
         """The statement about an ID or a scope, about a goal in one version, or about a digest in a repository."""

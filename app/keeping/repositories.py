@@ -71,6 +71,10 @@ class KeptRepositories:
         held = [(goal, holders) for goal in self._list.goals_in(scope) if (holders := self._list.holders(goal))]
         return bool(held) and not any(holders & nodes(Statement.FAILS.about(goal.id)) for goal, holders in held)
 
+    def closed_on(self, scope: Name) -> Collection[str]:
+        """See `Kept`."""
+        return self._list.closed_on(scope) - {self._list.facts.me}
+
     def keepers(self, key: ContentKey, scope: Name) -> Sequence[Collection[str]]:
         """See `Kept`.
 

@@ -99,6 +99,10 @@ class KeptContent(ABC):
             return None
         return False
 
+    async def reopen(self) -> None:
+        """If upstream has refused an anonymous client of this node, repeat its request. Raises PeerdError."""
+        return
+
     async def _has_credential(self) -> bool:
         return False
 

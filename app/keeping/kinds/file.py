@@ -1,6 +1,7 @@
 """A kept URL. Its version is the content ID of the file."""
 
 import time
+from contextlib import suppress
 from typing import Any
 
 from app.consent.copies import Audience, Client, KeptCopy, Role
@@ -13,7 +14,7 @@ from app.content.pages import is_page_for
 from app.content.reference import FileReference
 from app.content.requester import Requester
 from app.content.url_digest import digest_in_url
-from app.errors import PeerdError, SourceLied
+from app.errors import PeerdError, SourceLied, UpstreamForbidden
 from app.keeping.formats import Holding
 from app.keeping.goal import Goal, Progress
 from app.keeping.kinds.base import KeptContent, Tools, check_held
@@ -48,6 +49,22 @@ class KeptFile(KeptContent):
         kept = held.resolutions.get(Name.of_url(location.url), Resolution(None, Digest.if_valid(held.version)))
         if is_page_for([kept], stat.media_type, stat.validator):
             raise SourceLied(f"upstream answers with a page for {location}")
+
+    async def reopen(self) -> None:
+        """A pod's request comes first, so that no privilege of the node ends a pod's refusal."""
+        subject = self._subject()
+        if subject.fixed is not None or subject.client != ANONYMOUS:
+            return
+        if self._tools.upstream.is_for_pods(subject.location):
+            with suppress(UpstreamForbidden):  # It redirects to a host that pods may not use.
+                await self._reopen_for(Requester.POD)
+        await self._reopen_for(Requester.NODE)
+
+    async def _reopen_for(self, requester: Requester) -> None:
+        location = self._location(requester)
+        subject, _ = self._tools.access.requests.file(location)
+        if self._tools.access.gate.answers.was_refused(subject):
+            await self._tools.copies.clients.online(Role(Audience.EVERYBODY, requester=requester)).access.find(location)
 
     async def _has_credential(self) -> bool:
         return self._subject().client != ANONYMOUS

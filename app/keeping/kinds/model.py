@@ -59,6 +59,11 @@ class KeptModel(KeptContent):
         hub, tree = self._place()
         return await hub.source.commit(tree, await self._token())
 
+    async def reopen(self) -> None:
+        """See `KeptContent`."""
+        hub, tree = self._place()
+        await hub.reopen(tree)
+
     async def _has_credential(self) -> bool:
         return await self._token() is not None
 

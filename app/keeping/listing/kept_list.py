@@ -210,6 +210,10 @@ class KeptList:
         """Whether a holder has found that upstream does not provide a goal."""
         return bool(self.facts.nodes(Statement.IRREPLACEABLE.about(goal.id)))
 
+    def closed_on(self, scope: Name) -> frozenset[str]:
+        """The live nodes that would deny a listed file or model to anonymous clients. Nodes up to 0.6.0 do not say so."""
+        return self.facts.nodes(Statement.CLOSED.about(scope.identity))
+
     def is_first_holder(self, goal: Goal) -> bool:
         """Whether this node comes first among those that hold the same as it does."""
         held = self.holdings.get(goal.id)

@@ -40,6 +40,18 @@ def _ordinary(*steps: Step, **more: Any) -> History:
     return _history(*steps, pools="xyyy", with_credential="abcd", asks_few=True, **more)
 
 
+def _public_again(tag: str, client: str) -> History:
+    """Only the node b has seen the refusal, and before the entry was added."""
+    return _history(
+        _step("make_private", repository_of(tag)),
+        _step(client, "b", None, tag, then=1),
+        _step("make_public", repository_of(tag)),
+        _step("list", ALL, tag, "x", 1, then=20),
+        OUTAGE,
+        pools="xy",
+    )
+
+
 GATE = _step("make_private", repository_of(MODEL))
 
 EXAMPLES = {
@@ -87,6 +99,18 @@ EXAMPLES = {
         _step("look_up", ALL, OPEN, then=1),
         pools="xy",
         tried_in=(HANGS,),
+    ),
+    "file-is-public-again": _public_again(FILE, "read_in_pod"),
+    "model-is-public-again": _public_again(MODEL, "pull"),
+    "outage-begins-before-a-refused-node-asks-again": _history(
+        _step("make_private", repository_of(FILE)),
+        _step("pull", "b", None, FILE, then=1),
+        _step("stop", "b"),
+        _step("make_public", repository_of(FILE)),
+        _listed(FILE, "x"),
+        _step("outage", "502"),
+        _step("start", "b", then=9),
+        pools="xyy",
     ),
     "file-server-sends-a-page": _history(_listed(FILE, "x"), _step("outage", PAGE, then=8), PRESS, pools="xy"),
     "file-is-missing-just-before-an-outage": _history(
