@@ -348,9 +348,8 @@ class Ledger:
     # The node's own credential
 
     async def record_node_access(self, subject: Subject[Any], node: Identity) -> None:
-        """This holder may read what it keeps. So may its later passwords, and all nodes with the current one."""
+        """This holder may read what it keeps. So may all nodes with its current password."""
         grantees = await self._names.of(subject, node, is_accepted=True)
-        self._grant(subject.scope, subject.scope, grantees.node, None)
         self.holders.note_password(subject.scope, grantees.presented)
 
     async def note_password(self, subject: Subject[Any], node: Identity) -> None:

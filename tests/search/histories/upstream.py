@@ -195,6 +195,7 @@ class Upstream:
         path = urlsplit(url).path
         if is_download and self.fails_in_download and not ("/manifests/" in path or path.startswith("/api/")):
             self.fails_in_download, self.outage = False, "502"
+            self.outage_at = time.monotonic()
         if self.is_down:
             return self._failure(url, node, self._login(authorization)[0])
         needs_token = self.has_tokens and node is not None and path.startswith("/v2/")

@@ -212,6 +212,7 @@ class World:
         """Cut upstream off, and get all that is ready as a pod would: by the name in the list, with every part.
 
         Returns for each promise whether it was kept. `erases`: whether all nodes first lose all that they may evict.
+        Otherwise, versions are left out that a holder has ceased to call ready meanwhile, or of which it lacks bytes.
         """
         await asyncio.gather(*self._clients.tasks)
         places = await self.ready.places()
@@ -219,6 +220,7 @@ class World:
         refused = [(machine, user, one.tag) for machine, one in places for user in self.holders.refused(machine, one)]
         if not (promises or refused):
             return {}
+        copies = [(holder, version) for _, version in places for holder in self.kept.holders(version)]
         before = self.upstream.outage
         await self.outage(outage or self._history.tried_in[0])
         await asyncio.sleep(TTL_SECONDS + 0.5)  # Until nodes have forgotten upstream's last answers.
@@ -228,7 +230,9 @@ class World:
         with false_matches() if self._history.has_false_matches else nullcontext():
             results = await asyncio.gather(*tries)
         await self.outage(before)
-        return {str(one): is_kept for one, is_kept in zip(promises, results, strict=False)}
+        lapsed = {version for holder, version in copies if version not in holder.ready() or not holder.has(version)}
+        tried = zip(promises, results, strict=False)
+        return {str(one): is_kept for one, is_kept in tried if erases or one.version not in lapsed}
 
     @property
     def is_settled(self) -> bool:

@@ -68,7 +68,8 @@ class Progress:
         recorded = [one for one in given if self._world.machines[one.node].has_recorded(one.number)]
         holders = [one for one in self._machines if self._world.ready.was_ready(one, image)]
         is_on_record = self._shows_readers(recorded, image) and self._covers_layers(recorded, image)
-        has_record = is_on_record or any(not one.has_lost_records for one in holders)
+        is_in_holding = any(self._kept.copies(tag).get(one) == image for one in holders)
+        has_record = is_in_holding or is_on_record or any(not one.has_lost_records for one in holders)
         is_public = image.repository not in self._upstream.once_private
         able = [one for one in self._machines if one.has_had_access(image)]
         return first_of(

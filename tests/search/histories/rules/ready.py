@@ -171,16 +171,23 @@ class Ready:
         return self._world.has_provider and is_for_nodes and not machine.has_credential
 
     def _for_all(self, promise: Promise) -> list[Promise]:
-        """Public content is also for pods, unless its row says otherwise, and for clients with a needless secret."""
+        """Public content is also for pods, and for clients with a needless secret."""
         reports = self._reports(promise.machine, promise.version)
         if any(one.ready_for != "everybody" for one in reports):
             return [promise]
         promises = [promise]
         if not is_image(promise.version.tag):  # containerd sends a secret only after a challenge.
             promises.append(replace(promise, users=(STRANGER,)))
-        if not any("pod listener" in (one.why or "") for one in reports):
+        has_remark = any("pod listener" in (one.why or "") for one in reports)
+        if not (has_remark and self._may_have_failed_a_pod(promise.version)):
             promises.append(replace(promise, is_at_pod_listener=True))
         return promises
+
+    def _may_have_failed_a_pod(self, version: Version) -> bool:
+        """Whether upstream has given a reason for a row's remark about pods. `Progress` requires that it ends."""
+        upstream = self._upstream
+        has_changed = upstream.pushed[version.tag] != [version] or not upstream.has(version)
+        return has_changed or version.repository in upstream.once_private or upstream.outage_at > -math.inf
 
     def _reports(self, machine: Machine, version: Version) -> list[Any]:
         """Those on which the clients of a node rely."""
