@@ -131,7 +131,7 @@ class Manifests:
         for one in versions.values() if len(versions) > 1 else ():
             if await is_here(one) or await self._is_whole(location, one, self._sources.catalogues):
                 return one
-        return last or next(iter(pinned), None)
+        return next(iter(pinned), last)
 
     async def _is_whole(self, tag: ManifestInRegistry, version: Resolution, others: Sequence[Catalogue]) -> bool:
         """Whether this node's cache and `others` have all that this platform needs of a version."""

@@ -117,6 +117,12 @@ class Listed(Kept):
     def scopes(self) -> dict[Name, ManifestInRegistry | None]:
         return {} if self.all_holders() is None else {SCOPE: IMAGE}
 
+    def is_ready(self, scope: Name) -> bool:
+        return False
+
+    def closed_on(self, scope: Name) -> list[str]:
+        return []
+
     def is_list_complete(self) -> bool:
         return True
 

@@ -18,7 +18,7 @@ from app.consent.formats import (
     pod_line,
     pod_with,
 )
-from app.consent.rule import Allowed, Denied, Grantees, Knowledge, Standing, Verdict, decide, reach_of
+from app.consent.rule import Allowed, Denied, Grantees, Knowledge, Rebuff, Standing, Verdict, decide, reach_of
 from app.content.key import ContentKey
 from app.content.names import Name
 from app.content.requester import Requester
@@ -160,3 +160,25 @@ def test_oldest_grants_are_dropped_but_not_the_public_one() -> None:
 def test_public_grant_for_a_login_page_opens_nothing_to_other_hosts() -> None:
     report = Report(content=Record(grants={PUBLIC: 300}))
     assert (report.is_shared_with_host(300), report.is_shared_with_host(50_000)) == (True, False)
+
+
+@pytest.mark.parametrize(
+    ("rebuff", "is_ready", "readers"),
+    [
+        (None, False, [None, "alice"]),
+        (Rebuff.DENIED, True, []),
+        (Rebuff.MISSING, False, []),
+        (Rebuff.MISSING, True, [None]),
+        (Rebuff.MISSING_EARLIER, False, [None]),
+    ],
+)
+def test_only_an_anonymous_404_can_be_outdated(rebuff: Rebuff | None, is_ready: bool, readers: list) -> None:
+    report = Report(content=Record(grants={PUBLIC: None, "alice": None}))
+    known = Knowledge(key=KEY, scope=SCOPE, report=report, is_fixed=False, rebuff=rebuff, is_ready=is_ready)
+    verdicts = {one: decide(known, Requester.NODE, one and Grantees(one)) for one in (None, "alice")}
+    assert [one for one in verdicts if verdicts[one] == Allowed()] == readers
+
+
+def test_public_file_of_a_closed_repository_is_denied() -> None:
+    report = Report(content=Record(grants={PUBLIC: None}))
+    assert verdict(report, Standing.IN_CLOSED_REPOSITORY, is_fixed=False) is Denied.CLOSED

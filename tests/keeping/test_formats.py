@@ -63,6 +63,7 @@ def test_statements() -> None:
         "DELETED": "keeps the deleted digest",
         "ACCESS": "holds the access to",
         "PART": "keeps the digest",
+        "CLOSED": "denies anonymous requests in",
     }
 
 

@@ -211,7 +211,7 @@ class KeptList:
         return bool(self.facts.nodes(Statement.IRREPLACEABLE.about(goal.id)))
 
     def closed_on(self, scope: Name) -> frozenset[str]:
-        """The live nodes that would deny a listed file or model to anonymous clients. Nodes up to 0.6.0 do not say so."""
+        """The live nodes that deny a listed file or model to anonymous clients. Nodes up to 0.6.0 do not say so."""
         return self.facts.nodes(Statement.CLOSED.about(scope.identity))
 
     def is_first_holder(self, goal: Goal) -> bool:
