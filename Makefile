@@ -97,7 +97,7 @@ histories: $(VENV)/.installed-dev  ## Check the rules for consent and kept conte
 	$(BIN)/python -m tests.search.histories $(HISTORIES)
 
 histories-with-faults: $(VENV)/.installed-dev  ## Fail unless histories find each old fault that is put back
-	$(BIN)/python -m tests.search.histories --seed 1 --count 5000 --each-fault
+	$(BIN)/python -m tests.search.histories --seed 1 --count 5000 --jobs 1 --each-fault
 
 bench: $(VENV)/.installed-dev  ## Run the benchmarks and update docs/benchmarks.md
 	$(BIN)/python -m bench $(BENCH)

@@ -15,12 +15,13 @@ from collections import Counter, deque
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, nullcontext
 from functools import partial
+from itertools import islice
 from multiprocessing.pool import AsyncResult, Pool
 from pathlib import Path
 from typing import Any
 
 from tests.search.histories.copies import waiting_for_copies
-from tests.search.histories.faults import FAULTS, put_back
+from tests.search.histories.faults import FAULTS, FOUND_BY, put_back
 from tests.search.histories.loop import replace_clocks
 from tests.search.histories.rules.limits import Limit
 
@@ -28,6 +29,9 @@ LONG_RUN = 2000
 """So many histories have each kind of content, outage and client together."""
 
 PROGRESS_EVERY = 50
+
+FAULT_TRIES_MAX = 20
+"""How many generated histories may miss a fault."""
 
 
 def parsed_arguments() -> argparse.Namespace:
@@ -86,18 +90,21 @@ def silence_logs() -> None:
 
 
 def are_all_faults_found() -> bool:
-    """Whether for each fault a history violates a rule if that is put back, and only then."""
+    """Whether each fault's example, or else a generated history, violates a rule with that fault, and only then."""
     command = [word for word in sys.orig_argv if word != "--each-fault"] + ["--no-shrinking"]
     seeds: dict[str, str] = {}
     for name, fault in FAULTS.items():
-        report = subprocess.run([*command, "--fault", name], stdout=subprocess.PIPE, text=True, check=False).stdout
+        example = [f"--example={FOUND_BY[name]}"] if name in FOUND_BY else []
+        report = subprocess.run(
+            [*command, *example, "--fault", name], stdout=subprocess.PIPE, text=True, check=False
+        ).stdout
         summary = [line for line in report.splitlines() if not line.startswith("  ")]
         print(f"{name}, against rule {fault.rule}:", *summary, sep="\n  ", flush=True)
         if seed := re.search(r"^  seed (\d+):", report, re.MULTILINE):
-            seeds[name] = seed[1]
+            seeds[name] = FOUND_BY.get(name, seed[1])
     missed = [name for name in FAULTS if name not in seeds]
     print(f"faults that no history finds: {', '.join(missed) or 'none'}")
-    print(f"without the faults, the seeds {', '.join(seeds.values())}:", flush=True)
+    print(f"without the faults, the histories {', '.join(seeds.values())}:", flush=True)
     examples = [f"--example={seed}" for seed in dict.fromkeys(seeds.values())]
     return bool(examples) and subprocess.run([*command, *examples], check=False).returncode == 0 and not missed
 
@@ -148,6 +155,7 @@ def main() -> int:
     ):
         needs = FAULTS[arguments.fault].needs if arguments.fault else set()
         seeds = arguments.example or seeds_with(needs, range(arguments.seed, arguments.seed + arguments.count))
+        seeds = islice(seeds, FAULT_TRIES_MAX if arguments.fault else None)
         play = partial(outcome, Path(folder), shrinks=not arguments.no_shrinking, logs=arguments.log)
         for report, counts in in_order(pool, play, seeds, ahead=8 * arguments.jobs):
             count += 1

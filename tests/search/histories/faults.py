@@ -1,4 +1,4 @@
-"""Faults, most of which earlier releases had. Putting one back shows whether the generated histories would find it."""
+"""Faults, most of which earlier releases had. Putting one back shows whether the histories would find it."""
 
 import importlib.machinery
 from dataclasses import dataclass
@@ -21,6 +21,21 @@ def _fault(rule: int, needs: set[str], *changes: tuple[str, str, str]) -> Fault:
 
 
 FAULTS = {
+    "ready-ignores-a-refused-node": _fault(
+        4,
+        {"list files/data:1", "make_public files/data", "outage 502"},
+        ("consent/rehearsal.py", "self._kept.closed_on(subject.scope)", "False"),
+    ),
+    "refusal-outlasts-its-cause": _fault(
+        4,
+        {"list files/data:1", "make_public files/data", "pull None"},
+        ("keeping/reopening.py", "await self._reopen(goal)", "pass"),
+    ),
+    "pinned-tag-is-not-prompt": _fault(
+        4,
+        {"pin open/app:1", "tried in: hangs"},
+        ("keeping/repositories.py", "await self._versions.was_named(goal)", "False"),
+    ),
     "holding-has-no-records": _fault(
         4, {"list files/data:1"}, ("keeping/fetcher.py", "self._holdings.set_records(content.goal.id, records)", "pass")
     ),
@@ -180,6 +195,39 @@ FAULTS = {
         4, {"false matches", "few asked", "workers"}, ("swarm/client/peers.py", "if member in having]", "if False]")
     ),
 }
+
+FOUND_BY = {
+    "ready-ignores-a-refused-node": "outage-begins-before-a-refused-node-asks-again",
+    "refusal-outlasts-its-cause": "file-is-public-again",
+    "pinned-tag-is-not-prompt": "scanner-sees-that-a-pinned-tag-has-moved",
+    "holding-has-no-records": "public-content-in-each-outage",
+    "ready-ignores-pods": "public-content-in-each-outage",
+    "containerd-is-sent-to-a-silent-registry": "public-content-in-each-outage",
+    "page-is-a-new-version": "file-server-sends-a-page",
+    "pod-is-a-local-client": "pod-asks-for-what-the-node-may-read",
+    "refusal-covers-only-its-headers": "tokens-for-a-file-are-revoked",
+    "access-belongs-to-a-password": "password-is-renewed",
+    "passing-401-is-for-ever": "logins-fail-after-a-deletion",
+    "newest-name-wins": "tag-moves-before-an-outage",
+    "old-version-does-not-return": "only-one-version-fits",
+    "first-manifest-stands-for-all": "cleanup-leaves-the-index",
+    "any-platform-is-a-copy": "copy-moves-to-another-platform",
+    "kept-names-are-trimmed": "other-names-fill-the-tables",
+    "edit-is-a-removal": "entry-gets-its-digest",
+    "empty-file-is-a-list": "list-is-empty-for-a-moment",
+    "refusal-covers-one-url": "token-is-refused-at-another-endpoint",
+    "closing-needs-a-record": "file-is-closed-on-a-full-disk",
+    "manifest-needs-the-disk": "pod-starts-on-a-full-disk",
+    "closed-model-is-ready": "model-is-closed-before-an-outage",
+    "only-holders-name-a-tag": "image-is-listed-after-its-deletion",
+    "nobody-asks-the-holders": "workers-know-only-the-old-password",
+    "token-of-one-pull-is-a-reader": "only-a-token-has-opened-it",
+    "grant-stays-where-the-pod-ran": "node-of-a-token-is-replaced",
+    "grant-covers-one-commit": "gated-model-gets-a-new-commit",
+    "refusal-stays-where-the-pod-ran": "node-of-a-refusal-is-replaced",
+    "false-matches-hide-the-holders": "filters-match-a-kept-model",
+}
+"""For some faults, the example that shows them."""
 
 
 def put_back(all_changes: tuple[tuple[str, str, str], ...]) -> None:

@@ -8,43 +8,13 @@ from pathlib import Path
 import pytest
 
 from tests.search.histories.examples import EXAMPLES
-from tests.search.histories.faults import FAULTS
+from tests.search.histories.faults import FAULTS, FOUND_BY
 from tests.search.histories.rules.limits import Limit
 from tests.search.histories.steps import generated, shrunk
 from tests.support.seeds import SEED, sized
 
 ROOT = Path(__file__).parents[3]
 SEEDS = range(SEED, SEED + sized(1, soak=100))
-
-FOUND_BY = {
-    "holding-has-no-records": "public-content-in-each-outage",
-    "ready-ignores-pods": "public-content-in-each-outage",
-    "containerd-is-sent-to-a-silent-registry": "public-content-in-each-outage",
-    "page-is-a-new-version": "file-server-sends-a-page",
-    "pod-is-a-local-client": "pod-asks-for-what-the-node-may-read",
-    "refusal-covers-only-its-headers": "tokens-for-a-file-are-revoked",
-    "access-belongs-to-a-password": "password-is-renewed",
-    "passing-401-is-for-ever": "logins-fail-after-a-deletion",
-    "newest-name-wins": "tag-moves-before-an-outage",
-    "old-version-does-not-return": "only-one-version-fits",
-    "first-manifest-stands-for-all": "cleanup-leaves-the-index",
-    "any-platform-is-a-copy": "copy-moves-to-another-platform",
-    "kept-names-are-trimmed": "other-names-fill-the-tables",
-    "edit-is-a-removal": "entry-gets-its-digest",
-    "empty-file-is-a-list": "list-is-empty-for-a-moment",
-    "refusal-covers-one-url": "token-is-refused-at-another-endpoint",
-    "closing-needs-a-record": "file-is-closed-on-a-full-disk",
-    "manifest-needs-the-disk": "pod-starts-on-a-full-disk",
-    "closed-model-is-ready": "model-is-closed-before-an-outage",
-    "only-holders-name-a-tag": "image-is-listed-after-its-deletion",
-    "nobody-asks-the-holders": "workers-know-only-the-old-password",
-    "token-of-one-pull-is-a-reader": "only-a-token-has-opened-it",
-    "grant-stays-where-the-pod-ran": "node-of-a-token-is-replaced",
-    "grant-covers-one-commit": "gated-model-gets-a-new-commit",
-    "refusal-stays-where-the-pod-ran": "node-of-a-refusal-is-replaced",
-    "false-matches-hide-the-holders": "filters-match-a-kept-model",
-}
-"""For some faults, the example that shows them."""
 
 
 def play(*options: str) -> subprocess.CompletedProcess[str]:
@@ -64,7 +34,7 @@ def test_rules_hold_after_each_step() -> None:
 @pytest.mark.search
 @pytest.mark.parametrize("fault", sized(["empty-file-is-a-list"], soak=list(FOUND_BY)))
 def test_old_fault_is_found(fault: str) -> None:
-    """`make histories-with-faults` tries all faults, with generated histories."""
+    """`make histories-with-faults` tries all faults."""
     ran = play("--example", FOUND_BY[fault], "--no-shrinking", "--fault", fault, "--jobs", "1")
     assert (ran.returncode, ran.stdout[:7]) == (1, f"rule {FAULTS[fault].rule}:"), ran.stdout + ran.stderr
 
