@@ -173,7 +173,7 @@ class Outages:
                 raise
             except NoAnswer as failure:
                 reason = without_frames(without_frames(failure).error)
-                fallback = await self._after_failure(failure, location, find_fallback)
+                fallback = await self._after_failure(failure, location, find_fallback, step)
             finally:
                 self._continue(asking)
             if fallback.is_reusable:
@@ -183,15 +183,30 @@ class Outages:
         return await fallback.serve(reason)
 
     async def _after_failure(
-        self, failure: NoAnswer, location: Requested, find_fallback: FindFallback[T]
+        self, failure: NoAnswer, location: Requested, find_fallback: FindFallback[T], step: PullStep
     ) -> Fallback[T]:
         """The fallback that may be served. Raises the error within `failure`."""
         found = await find_fallback()
         if isinstance(found, Denied):
             raise _explained(failure.error, found) from None
-        if found is None or (found.needs_outage and not (failure.is_outage or await self._probe(location))):
+        if found is None or (
+            found.needs_outage and not (failure.is_outage or await self._is_out(location, found, step))
+        ):
             raise anew(failure.error) from None
         return found
+
+    async def _is_out(self, location: Requested, fallback: Fallback[T], step: PullStep) -> bool:
+        """After a failure that shows no outage. In the pause after a 429, only a probe can find upstream silent."""
+        if not fallback.is_kept:
+            return await self._probe(location)
+        self._activity[step.pull] = self._clock()
+        try:
+            async with asyncio.timeout(fallback.silent_seconds):
+                return await self._is_down(location, BACKGROUND_SECONDS)
+        except TimeoutError:
+            return True
+        finally:
+            self._activity[step.pull] = self._clock()
 
     async def _ask(self, request: Hashable, location: Requested, ask: Callable[[], Awaitable[T]]) -> T:
         began = self._clock()

@@ -185,7 +185,7 @@ class _EndlessOutage(Outages):
         step: PullStep = ALONE,
     ) -> T:
         failure = NoAnswer(UpstreamDown(f"{location} needs upstream"), is_outage=True)
-        return await (await self._after_failure(failure, location, find_fallback)).serve(failure.error)
+        return await (await self._after_failure(failure, location, find_fallback, step)).serve(failure.error)
 
 
 class _UnreportedFallbacks(Fallbacks):

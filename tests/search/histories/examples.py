@@ -82,6 +82,13 @@ EXAMPLES = {
     "registry-hangs-just-after-a-404": _history(
         _listed(OPEN, "x"), _step("delete", OPEN), _step("look_up", "b", OPEN), pools="xy", tried_in=(HANGS,)
     ),
+    "registry-hangs-in-the-pause-after-a-429": _history(
+        _listed(OPEN, "x"),
+        _step("outage", "429"),
+        *(_step("look_up", ALL, OPEN, then=pause) for pause in (4, 4, 4, 0)),
+        pools="xy",
+        tried_in=(HANGS,),
+    ),
     "file-returns-just-after-a-404": _history(
         _listed(FILE, "x"),
         _step("delete", FILE),

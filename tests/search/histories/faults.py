@@ -21,6 +21,11 @@ def _fault(rule: int, needs: set[str], *changes: tuple[str, str, str]) -> Fault:
 
 
 FAULTS = {
+    "pause-hides-silence": _fault(
+        4,
+        {"list open/app:1", "outage 429", "tried in: hangs"},
+        ("consent/outages.py", "if not fallback.is_kept:", "if True:"),
+    ),
     "ready-ignores-a-refused-node": _fault(
         4,
         {"list files/data:1", "make_public files/data", "outage 502"},
@@ -197,6 +202,7 @@ FAULTS = {
 }
 
 FOUND_BY = {
+    "pause-hides-silence": "registry-hangs-in-the-pause-after-a-429",
     "ready-ignores-a-refused-node": "outage-begins-before-a-refused-node-asks-again",
     "refusal-outlasts-its-cause": "file-is-public-again",
     "pinned-tag-is-not-prompt": "scanner-sees-that-a-pinned-tag-has-moved",
