@@ -109,15 +109,12 @@ EXAMPLES = {
     ),
     "file-is-public-again": _public_again(FILE, "read_in_pod"),
     "model-is-public-again": _public_again(MODEL, "pull"),
-    "outage-begins-before-a-refused-node-asks-again": _history(
-        _step("make_private", repository_of(FILE)),
-        _step("pull", "b", None, FILE, then=1),
-        _step("stop", "b"),
-        _step("make_public", repository_of(FILE)),
-        _listed(FILE, "x"),
-        _step("outage", "502"),
-        _step("start", "b", then=9),
-        pools="xyy",
+    "only-the-tag-is-refused": _history(
+        _step("pull", "b", "alice", CLOSED, then=2),
+        _step("revoke", "alice", then=3),
+        _step("pull", "b", "alice", CLOSED, then=2),
+        pools="xy",
+        with_credential="",
     ),
     "file-server-sends-a-page": _history(_listed(FILE, "x"), _step("outage", PAGE, then=8), PRESS, pools="xy"),
     "file-is-missing-just-before-an-outage": _history(

@@ -26,11 +26,6 @@ FAULTS = {
         {"list open/app:1", "outage 429", "tried in: hangs"},
         ("consent/outages.py", "if not fallback.is_kept:", "if True:"),
     ),
-    "ready-ignores-a-refused-node": _fault(
-        4,
-        {"list files/data:1", "make_public files/data", "outage 502"},
-        ("consent/rehearsal.py", "self._kept.closed_on(subject.scope)", "False"),
-    ),
     "refusal-outlasts-its-cause": _fault(
         4,
         {"list files/data:1", "make_public files/data", "pull None"},
@@ -203,7 +198,7 @@ FAULTS = {
 
 FOUND_BY = {
     "pause-hides-silence": "registry-hangs-in-the-pause-after-a-429",
-    "ready-ignores-a-refused-node": "outage-begins-before-a-refused-node-asks-again",
+    "refused-tag-is-ignored": "only-the-tag-is-refused",
     "refusal-outlasts-its-cause": "file-is-public-again",
     "pinned-tag-is-not-prompt": "scanner-sees-that-a-pinned-tag-has-moved",
     "holding-has-no-records": "public-content-in-each-outage",
