@@ -8,9 +8,10 @@ import pytest
 
 from app.answered import Answered
 from app.consent.evidence import PUBLIC_SECONDS
-from app.consent.formats import GRANTS_MAX, Record
+from app.consent.formats import GRANTS_MAX, PUBLIC, Record, record_id
 from app.consent.grantees import GranteeNames
 from app.consent.policy import POLICIES, Mode
+from app.consent.rehearsal import Rehearsal
 from app.consent.rule import ANONYMOUS, Allowed, Denied, Identity
 from app.consent.subject import Version
 from app.content.key import ContentKey
@@ -292,3 +293,12 @@ async def test_404_is_repeated_unless_the_scope_is_kept(gates: Gates, is_kept: b
     assert not await node.admits(LAYER)
     gates.registry.failure, gates.registry.sizes = None, {ANONYMOUS: SIZE}
     assert await node.admits(LAYER) is is_kept
+
+
+async def test_public_file_lapses_while_another_node_denies_it(gates: Gates) -> None:
+    holder = await gates.node()
+    file, key = replace(subject(LAYER), fixed=None), ContentKey.of_digest(LAYER)
+    rehearsal = Rehearsal(holder.ledger, holder.kept, {record_id(key): Record(grants={PUBLIC: None})}, is_online=True)
+    assert await rehearsal.verdict(file, ANONYMOUS, await rehearsal.consult(file, key)) == Allowed()
+    with patch.object(holder.kept, "closed_on", return_value=["other"]):
+        assert [decide() for decide in rehearsal.decisions] == [Denied.CLOSED]
