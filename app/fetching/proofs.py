@@ -95,10 +95,13 @@ class Proofs:
         return content.key in self._left
 
     def _can_wait(self, entry: Entry) -> bool:
-        """Whether nobody else needs the proof, it takes noticeable time, and the chunks will be there for it later."""
+        """Whether nobody else needs the proof, and the chunks will be there for it later.
+
+        Not for a single chunk: its proof precedes the response, so containerd can still fall back to the registry.
+        """
         is_new = entry.readers == 1 and not (entry.present or entry.verified)
         is_needed = self._cache.is_kept(entry) or self._flights.is_suspect(entry.meta.key)
-        return is_new and not is_needed and entry.meta.chunks > AT_ONCE and self._flights.cursors.fits(entry)
+        return is_new and not is_needed and entry.meta.chunks > 1 and self._flights.cursors.fits(entry)
 
     def _leave(self, content: Content, entry: Entry, seconds: float) -> None:
         timer = asyncio.get_running_loop().call_later(seconds, self._expire, content, entry)

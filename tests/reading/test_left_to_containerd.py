@@ -37,20 +37,22 @@ async def test_layer_is_hashed_when_needed(tmp_path: Path, monkeypatch: pytest.M
 
 
 @pytest.mark.parametrize("is_containerd", [True, False])
-async def test_only_the_first_pull_gets_all_of_a_wrong_layer(tmp_path: Path, is_containerd: bool) -> None:
-    async with running_core(tmp_path, [FakeSource(WRONG)]) as it:
-        content, entry = it.content(DATA, digest=Digest.of(DATA))
-        assert await it.read(replace(content, is_for_containerd=True), entry) == WRONG
+@pytest.mark.parametrize("size", [CHUNK + 1, len(DATA)])
+async def test_only_the_first_pull_gets_all_of_a_wrong_layer(tmp_path: Path, size: int, is_containerd: bool) -> None:
+    async with running_core(tmp_path, [FakeSource(WRONG[:size])]) as it:
+        content, entry = it.content(DATA[:size], digest=Digest.of(DATA[:size]))
+        assert await it.read(replace(content, is_for_containerd=True), entry) == WRONG[:size]
         await it.settled()
         with pytest.raises(DigestMismatch):
             await it.read(replace(content, is_for_containerd=is_containerd), entry)
         assert it.cache.get(content.key) is None
 
 
-@pytest.mark.parametrize("cause", ["kept", "little room", "suspect", "begun by another client"])
+@pytest.mark.parametrize("cause", ["kept", "little room", "suspect", "begun by another client", "one chunk"])
 async def test_layer_is_hashed_at_once(tmp_path: Path, cause: str) -> None:
     async with running_core(tmp_path, [FakeSource(WRONG)], quota=(16 if cause == "little room" else 256) * CHUNK) as it:
-        content, entry = it.content(DATA, digest=Digest.of(DATA))
+        data = DATA[:CHUNK] if cause == "one chunk" else DATA
+        content, entry = it.content(data, digest=Digest.of(data))
         if cause == "kept":
             it.cache.keep(frozenset([entry.meta.content_id]))
         elif cause == "suspect":
