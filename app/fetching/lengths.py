@@ -7,6 +7,9 @@ RUNS, RUN_CHUNKS_MIN, RUN_BYTES_MAX = 16, 4, 32 << 20
 """A node that is alone with a blob fetches it in this many runs: enough for all its connections, and few enough for a
 registry that limits requests. They have a maximum size, because the client reads them in order."""
 
+SMALL_CHUNKS = 8
+"""A blob of up to this many chunks is one run. Most layers are that small, and clients fetch several at once."""
+
 PULLED_RUN_BYTES_MAX = 16 << 20
 """While containerd stores a layer, the runs of all connections should fit into memory (`app.cache.transit`)."""
 
@@ -38,4 +41,5 @@ def alone(size: int, chunk_size: int, *, may_expire: bool) -> int:
     """The number of chunks in a run, if no other node fetches the blob."""
     if may_expire:
         return max(RUN_CHUNKS_MIN, -(-size // (SIGNED_RUNS * chunk_size)))
-    return max(1, min(max(RUN_CHUNKS_MIN, -(-size // (RUNS * chunk_size))), RUN_BYTES_MAX // chunk_size))
+    shortest = SMALL_CHUNKS if size <= SMALL_CHUNKS * chunk_size else RUN_CHUNKS_MIN
+    return max(1, min(max(shortest, -(-size // (RUNS * chunk_size))), RUN_BYTES_MAX // chunk_size))

@@ -70,6 +70,15 @@ async def test_whole_file_is_fetched_once_with_few_requests(tmp_path: Path) -> N
     assert len(upstream.fetched) == RUNS
 
 
+@pytest.mark.parametrize(("chunks", "expected"), [(2, [2]), (5, [5]), (8, [8]), (12, [4, 4, 4])])
+async def test_small_blob_is_one_request(tmp_path: Path, chunks: int, expected: list[int]) -> None:
+    data = DATA[: chunks * CHUNK]
+    upstream = FakeSource(data)
+    async with running_core(tmp_path, [InRuns(upstream)]) as core:
+        assert await core.read(*core.content(data, digest=Digest.of(data))) == data
+    assert lengths(upstream) == expected
+
+
 async def test_clients_that_begin_within_a_run_and_leave_early_cause_no_second_copy(tmp_path: Path) -> None:
     """Like containerd 2.x, each requests all the rest of the file, and reads only its own part."""
     part_bytes = 10 * CHUNK
