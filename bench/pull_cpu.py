@@ -31,7 +31,7 @@ def main() -> None:
     parser.add_argument("--without-sha", action="store_true", help="hide x86's SHA instructions from OpenSSL")
     arguments = parser.parse_args()
     if arguments.without_sha:
-        os.environ["OPENSSL_ia32cap"] = "~0:~0x20000000"  # noqa: SIM112 -- OpenSSL spells it so
+        hide_sha_instructions()
     size = arguments.size * MIB // LAYERS
     image = image_of([random_layer(f"bench/{number}", size) for number in range(LAYERS)], label="bench")
     programs = [None, *filter(None, [arguments.against])]
@@ -41,6 +41,11 @@ def main() -> None:
         print(f"CPU time of both nodes relative to the other version: {sum(ours) / sum(other):.2f}")
     cells = [f"{seconds * 1024 / arguments.size:.1f} s/GiB" for seconds in (*ours, sum(ours))]
     print_table(("sender", "receiver", "both"), [cells])
+
+
+def hide_sha_instructions() -> None:
+    """Make OpenSSL do without x86's SHA instructions in all programs that are started from now on."""
+    os.environ["OPENSSL_ia32cap"] = "~0:~0x20000000"  # noqa: SIM112 -- OpenSSL spells it so
 
 
 def measure(image: OciImage, program: Path | None) -> list[float]:
