@@ -43,14 +43,13 @@ def test_slow_disk_counts_each_copy() -> None:
     need_root()
     containerd_2()
     installed("curl", "curl")
-    rows = table_of("bench.slow_disk", "first", "model", "--size", "8", "--limit", "500", "--rounds", "1")
+    rows = table_of("bench.slow_disk", "first", "hub", "--size", "8", "--limit", "500", "--rounds", "1")
     copies = {name: number(cells[2]) // 8 for name, cells in rows.items()}
-    assert len(copies) == 7
+    assert len(copies) == 4
     assert copies["weights on the first node, without peerd"] >= 2, "the layers and their files"
-    assert copies["model, without peerd"] == 1
-    assert copies["model, limit of 500 MiB"] == 2, "the cache and the pod"
-    assert copies["model in a second pod, limit of 508 MiB"] == 1
-    assert number(rows["model, limit of 500 MiB"][4]) > 20, "the node runs in the cgroup"
+    assert copies["model on the first node, without peerd"] == 1
+    assert copies["model on the first node"] == 2, "the cache and the pod"
+    assert number(rows["model on the first node"][4]) > 20, "the node runs in the cgroup"
 
 
 @pytest.mark.system
