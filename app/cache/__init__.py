@@ -88,6 +88,7 @@ The modules
     one entry     `entry` and its `chunk_table`; `parts` has what scattered reads got of missing chunks
     checks        `hashing`, and `checks_ahead` for long reads
     room          `usage` counts, `room` and `eviction` decide without I/O, `evictor` and `disk_watch` act
+    memory        `memory` finds the limit of the process
     documents     `table`
     files         `layout` has the formats; `open_file`, `folios` and `ownership` serve rule 3
 """
