@@ -27,6 +27,7 @@ from app.cache.eviction import excess_of_removed
 from app.cache.evictor import Evictor
 from app.cache.hashing import ChunkHash, hash_of
 from app.cache.layout import DATA_FILE, Layout, Meta
+from app.cache.memory import limit_bytes
 from app.cache.ownership import RECENT_SECONDS, CacheRefused, Ownership, owned
 from app.cache.room import NO_RESERVE, Room, blocks_of
 from app.cache.transit import Transit
@@ -78,6 +79,7 @@ class ChunkCache:
     ) -> None:
         self.layout = Layout(root)
         self.chunk_size = chunk_size
+        self.memory_chunks = limit_bytes() // chunk_size
         self.clock = clock
         self._listener = listener
         self._threads = threads

@@ -364,6 +364,8 @@ class Flights:
             until = min(until, index + lengths.alone(meta.size, meta.chunk_size, may_expire=content.may_expire))
             if self._cache.transit.is_pulled(entry):
                 until = min(until, index + max(1, lengths.PULLED_RUN_BYTES_MAX // meta.chunk_size))
+            elif not content.may_expire:
+                until = min(until, index + lengths.within_lead(self._cache.memory_chunks))
         until = min(until, index + 1 + self.context.limits.overdraft() // meta.chunk_size, meta.chunks)
         taken = entry.bits | self.pending(entry)
         if taken >> (index + 1):

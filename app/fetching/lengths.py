@@ -1,4 +1,7 @@
-"""How many chunks one request has. It follows from the size of the blob, so all nodes agree without communication."""
+"""How many chunks one request has, and how far ahead they may be.
+
+Pieces follow from the size of the blob, so all nodes agree on them without communication.
+"""
 
 PIECES, PIECE_BYTES_MAX = 64, 16 << 20
 """A blob has at least this many pieces, if it has as many chunks. With fewer, nodes would have too little to trade."""
@@ -12,6 +15,10 @@ SMALL_CHUNKS = 8
 
 PULLED_RUN_BYTES_MAX = 16 << 20
 """While containerd stores a layer, the runs of all connections should fit into memory (`app.cache.transit`)."""
+
+LEAD_SHARE, LEAD_CHUNKS_MIN = 0.25, 16
+"""Chunks that wait for their clients may take this share of the node's memory, but this many of each file. Of more, the
+kernel would drop some from the page cache, and the disk would have to read them while it writes the next ones."""
 
 SIGNED_RUNS = 8
 """A signed URL is fetched in as many runs as begin at once, because a later request may find the signature expired."""
@@ -35,6 +42,16 @@ def choice(size: int, chunk_size: int, *, others: int, postponed: int) -> int:
     """
     pieces = 2 * (others + 1) ** 2
     return max(pieces * len(piece_of(0, size, chunk_size)), CHOICE_BYTES_MIN // chunk_size) << min(postponed, 10)
+
+
+def lead(memory_chunks: int, share: float) -> int:
+    """How many chunks prefetching may be ahead of a client whose file is this `share` of all that clients wait for."""
+    return max(LEAD_CHUNKS_MIN, int(LEAD_SHARE * memory_chunks * share))
+
+
+def within_lead(memory_chunks: int) -> int:
+    """The longest run with which all connections together stay within the lead."""
+    return max(SMALL_CHUNKS, lead(memory_chunks, 1.0) // RUNS)
 
 
 def alone(size: int, chunk_size: int, *, may_expire: bool) -> int:

@@ -12,6 +12,10 @@ If no other node fetches the file, prefetching goes on from the client's latest 
 chunks, because nodes need different ones to exchange. Only a file that is read whole or in sequence is fetched in runs:
 a client that reads here and there must not wait for the end of one.
 
+A client that downloads a whole file should get its chunks from the page cache. So prefetching stays within a *lead* of
+that client and of the file's hash. Not in a crowd, which needs pieces from all of the file, nor if a signature may
+expire meanwhile.
+
 Scattered reads own the link: after each of their misses, prefetching pauses for all files (`Pause`).
 """
 
@@ -118,6 +122,11 @@ class _Plan:
     link_share: float = 1.0
     has_failed: bool = False
 
+    @property
+    def has_lead(self) -> bool:
+        """Whether it stays near its client. containerd's layers have the window instead."""
+        return self.whole and not (self.content.may_expire or self.content.is_for_containerd)
+
 
 class Prefetcher:
     """Runs a limited number of fetches in the background. `on_end` is called when those of a file have ended."""
@@ -212,7 +221,6 @@ class Prefetcher:
         return nullcontext()
 
     async def _work(self, content: Content, entry: Entry, host: Host, worker: int) -> None:
-        every = (1 << entry.meta.chunks) - 1
         plan = self._plans[entry]
         postponed = 0
         dropped = entry.dropped_bytes
@@ -228,7 +236,7 @@ class Prefetcher:
                         return
                     if not self._may_fetch(entry):
                         continue
-                    wanted = every & ~(entry.bits | self._flights.pending(entry))
+                    wanted = self._unplanned(entry, self._lead_stop(entry))
                     fill = await self._fetch_next(entry, wanted, postponed) if wanted else None
                     if fill is not None and _is_postponed(fill):  # Within the turn, or other workers would ask on.
                         await asyncio.sleep(busy_seconds(postponed, self._run_seconds))
@@ -271,7 +279,24 @@ class Prefetcher:
         """Workers wait outside the host's turns, which other files need."""
         is_held = self._plans[entry].content.is_background and self._flights.context.background.is_held
         is_ahead = self._cache.transit.is_ahead(entry, self._flights.pending)
-        return self._flights.has_room(entry) and not (is_held or is_ahead)
+        stop = self._lead_stop(entry)
+        has_full_lead = stop < entry.meta.chunks and not self._unplanned(entry, stop)
+        return self._flights.has_room(entry) and not (is_held or is_ahead or has_full_lead)
+
+    def _lead_stop(self, entry: Entry) -> int:
+        """The chunk before which runs may begin now."""
+        plan = self._plans[entry]
+        chunks = entry.meta.chunks
+        cursors = self._flights.cursors.of(entry)
+        if not (plan.has_lead and cursors) or self._asker.others(plan.content):
+            return chunks
+        together = sum(other.meta.chunks for other, its_plan in self._plans.items() if its_plan.has_lead)
+        lead = lengths.lead(self._cache.memory_chunks, chunks / together)
+        return min(chunks, max(cursor.done for cursor in cursors) + lead)
+
+    def _unplanned(self, entry: Entry, stop: int) -> int:
+        """The bit set of the missing chunks before `stop` that no run will bring."""
+        return ((1 << stop) - 1) & ~(entry.bits | self._flights.pending(entry))
 
     def _is_over(self, entry: Entry) -> bool:
         return entry.whole or self._plans[entry].has_failed or not self._is_wanted(entry)

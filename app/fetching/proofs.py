@@ -5,7 +5,8 @@ that was read in order is verified immediately after its last byte; otherwise, t
 verified blob is shared under its digest. A blob that fails verification is deleted, and peers are distrusted about it
 for a while.
 
-A client that will wait for the result keeps its chunks pinned until they are hashed (`keep_up`).
+A client that will wait for the result keeps its chunks pinned until they are hashed, and does not run away from the
+hash, which would then have to read them from the disk (`keep_up`).
 
 containerd hashes each layer itself, and its file then replaces the cached one. So a layer that it is the first to read
 is *left* to it, and hashed here only if anybody else reads it, or it stays in the cache (decision 0007).
@@ -147,19 +148,24 @@ class Proofs:
 
     async def _follow(self, content: Content, entry: Entry, running: _Running) -> None:
         try:
-            async with running.lock:
-                if running.disproof is not None:  # A client's `prove` has already failed.
-                    return
-                while not entry.verified and self._is_at_hand(entry, running):
-                    if not await self._hash_on(content, entry, running, fetch=False):
-                        return
-                if not entry.verified and running.is_through(entry):
-                    self._conclude(content, entry, running)
+            while await self._follow_once(content, entry, running):
+                pass
         except (PeerdError, OSError) as error:
             log.warning("%s: %s", content.key, error)
         finally:
             running.following = False
             self._cache.make_room(0)  # Chunks that were being hashed could not be evicted.
+
+    async def _follow_once(self, content: Content, entry: Entry, running: _Running) -> bool:
+        """Hash the next chunks, or conclude. Returns whether to go on. Clients get the lock between two calls."""
+        async with running.lock:
+            if entry.verified or running.disproof is not None:  # A client's `prove` was first.
+                return False
+            if self._is_at_hand(entry, running):
+                return await self._hash_on(content, entry, running, fetch=False)
+            if running.is_through(entry):
+                self._conclude(content, entry, running)
+            return False
 
     async def prove(self, content: Content, entry: Entry) -> None:
         """Verify the whole blob, and fetch its missing chunks.
@@ -182,6 +188,8 @@ class Proofs:
     async def keep_up(self, content: Content, entry: Entry, index: int) -> int:
         """Return how many chunks before `index` are hashed. Waits for all of them if the cache has no room to spare.
 
+        Otherwise waits for one step of a hash that lags, so that the client slows down but never stalls.
+
         Raises PeerdError if a chunk cannot be obtained.
         """
         if content.digest is None or entry.verified:
@@ -191,6 +199,9 @@ class Proofs:
             async with running.lock:
                 while running.next_chunk < index:
                     await self._hash_on(content, entry, running, fetch=True)
+        elif running.following and running.next_chunk + AT_ONCE < index:
+            async with running.lock:
+                pass
         return min(index, running.next_chunk)
 
     async def _hash_on(self, content: Content, entry: Entry, running: _Running, *, fetch: bool) -> bool:

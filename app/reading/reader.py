@@ -40,7 +40,7 @@ FOOTER_CHUNKS = 4
 SAVE_SECONDS = 5.0
 """How long after it has changed the order of a blob's reads is stored."""
 
-SLICE_CHUNKS, TRANSIT_SLICE_CHUNKS = 64, 8
+SLICE_CHUNKS, SHORT_SLICE_CHUNKS = 64, 8
 """How many chunks one slice has at most. A slow client keeps all of them from being evicted, or in memory."""
 
 
@@ -219,10 +219,12 @@ class Reading:
         return max(index + 1, self._reader.slice_stop(self.entry, index, most))
 
     def _slice_chunks(self, *, is_prefetched: bool) -> int:
-        """The longest slice. Runs that follow this client move on only between two slices, and so does `transit`."""
+        """The longest slice. Runs that follow this client, its lead and `transit` move on only between two slices."""
         flights = self._reader.flights
         is_followed = flights.is_fetching(self.entry) and not (is_prefetched and flights.has_room(self.entry))
-        longest = TRANSIT_SLICE_CHUNKS if self.entry.elsewhere else SLICE_CHUNKS
+        longest = (
+            SHORT_SLICE_CHUNKS if self.entry.elsewhere or (is_prefetched and not self.entry.whole) else SLICE_CHUNKS
+        )
         return 1 if is_followed else longest
 
     def _was_replaced(self, index: int) -> bool:
