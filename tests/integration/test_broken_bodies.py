@@ -20,7 +20,9 @@ from tests.upstream.conversation import Asked, Script, Wire, part, response
 pytestmark = pytest.mark.system
 
 MIB = 1 << 20
-SIZE = 4 * MIB + 1234
+SIZE = 8 * MIB + 1234
+"""So large that the node requests it in ranges."""
+
 BREAK = 2 * MIB + 500
 """The position after which upstream sends no more bytes."""
 
