@@ -59,6 +59,9 @@ later moves to containerd's own file (`app.cache.transit`). Cursors do not notic
 they fit into that memory, and `proofs` waits while containerd stores the layer. `prefetch` pauses while containerd
 cannot keep up, and in a crowd prefers the chunks that containerd needs next.
 
+Other clients get their chunks through the page cache. So that these are still there, `prefetch` stays within a *lead*
+of a client that downloads a whole file, and `proofs` keeps that client near the hash.
+
 If a client leaves
 ------------------
 

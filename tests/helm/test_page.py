@@ -24,6 +24,7 @@ NOT_VALUES = {
     "docs/configuration.md 1",
     "docs/platforms.md 2",
     "docs/models.md 2",
+    "docs/models.md 3",
     "docs/files.md 3",
     "docs/files.md 4",
     "docs/files.md 5",

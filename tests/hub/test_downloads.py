@@ -57,6 +57,15 @@ def test_model_is_downloaded_once_and_served_without_hub(
     assert contents(folder) == MODEL
 
 
+def test_second_pod_writes_no_file_to_a_shared_directory(hub: Hub, nodes: list[Node], client: Clients) -> None:
+    hub.repository("org/shared").push({"model.safetensors": RNG.randbytes(1 << 20)})
+    pod = client(nodes[0])
+    weights = Path(pod.call("snapshot_download", repo_id="org/shared"), "model.safetensors")
+    written_at = weights.stat().st_mtime_ns
+    assert pod.call("snapshot_download", repo_id="org/shared") == str(weights.parent)
+    assert weights.stat().st_mtime_ns == written_at
+
+
 def test_real_model_is_unchanged(hub: Hub, nodes: list[Node], client: Clients, real_model: dict[str, bytes]) -> None:
     hub.repository(REAL_MODEL).push(real_model)
     folder = client(nodes[0]).call("snapshot_download", repo_id=REAL_MODEL)
