@@ -6,7 +6,7 @@ Of several rounds, the one with the median time counts, or without limits the on
 
 In the crowd `cells`, the nodes form two levels of cells, as a thousand would. With `--half FILE`, every other node runs
 that version. In the crowd `one-core`, nodes, clients and the registry share one core. It may take any time. In the
-crowds with holders, further nodes have pulled the image before.
+crowds with holders, further nodes have pulled the image before. In `slow-holder`, that node then sends slowly.
 
 Each node gets the chart's liveness probe meanwhile. A crowd misses its goal if the kubelet would have restarted a node
 in any round.
@@ -46,6 +46,7 @@ class Case:
     multiple_max: float = 1.5
     copies_max: float = 1.2
     holders: int = 0
+    holder_link: int | None = None
     has_cells: bool = False
     has_one_core: bool = False
 
@@ -80,6 +81,7 @@ CASES = {
     "24": Case(24, 16, 40, 64, rounds=3),
     "one-holder": Case(8, 40, 80, 48, multiple_max=2.2, copies_max=0.05, holders=1),
     "three-holders": Case(8, 40, 80, 48, copies_max=0.05, holders=3),
+    "slow-holder": Case(8, 40, 80, 64, layers=2, multiple_max=3.5, copies_max=1.1, holders=1, holder_link=8),
     "cells": Case(24, 16, 40, 64, multiple_max=3.0, copies_max=1.1, has_cells=True),
     "40": Case(40, 8, 40, 48, multiple_max=3.0, copies_max=1.1),
     "one-core": Case(32, 8, 40, 48, multiple_max=math.inf, copies_max=1.15, has_one_core=True),
@@ -161,6 +163,9 @@ def measure(case: Case, program: Path | None, half: Path | None, probe: Probe) -
         if holders:
             crowd(world, pull(world, image), pids, holders)
             time.sleep(GOSSIP_SECONDS)
+        if case.holder_link is not None:
+            for host in holders.values():
+                host.limit(case.holder_link)
         if case.has_one_core:  # Only now, because so many nodes would need minutes to start.
             stack.enter_context(on_one_core())
         connect = partial(Wire, "127.0.0.1", probe.port)
@@ -211,6 +216,8 @@ def title(case: Case) -> str:
     cells = " in cells" if case.has_cells else ""
     core = " on one core" if case.has_one_core else ""
     holders = f" and {case.holders} with the image" if case.holders else ""
+    if case.holder_link is not None:
+        holders += f" at {case.holder_link} Mbit/s"
     return f"{case.nodes}{cells}{core}{holders}, {f'{case.link} Mbit/s' if case.link else 'no limit'}, {case.size} MiB"
 
 

@@ -34,6 +34,7 @@ from bench.simulation.processors import FAST_LINKS, SLOW_LINKS_ON_ONE_MACHINE
 SIZES = (100, 300, 1000, 3000)
 SLOWEST_MAX, UPSTREAM_MAX, ZONE_MAX = 1.3, 1.05, 1.2
 LATER_MAX = 1.1
+SLOW_HOLDER_BYTES_PER_S, SLOW_HOLDER_SHARE_MAX, FURTHER_COPIES_MAX = 1e6, 0.3, 1.1
 
 SMALL_CHUNKS, COPIES_WITH_CPU_MAX = 64, 1.2
 LARGE_COPIES_MAX, TAG_REQUESTS_MAX = 1.01, 10
@@ -220,6 +221,21 @@ def holders(runs: Runs, nodes: Sequence[int] | None, _up_to: int) -> PrintResult
     return lambda: min(meets_goals(row.print_result()) for row in rows)
 
 
+def slow_holder(runs: Runs, nodes: Sequence[int] | None, _up_to: int) -> PrintResult:
+    """The only node with the content sends at 8 Mbit/s; upstream may send one more copy."""
+    count, small = nodes[0] if nodes else 300, replace(runs, chunks=SMALL_CHUNKS)
+    name = f"{count} nodes at once, and 1 with the content at 8 Mbit/s, {SMALL_CHUNKS} MiB"
+    row = small.begin(name, crowd_at_holders, count, holders=1, holder_bytes_per_s=SLOW_HOLDER_BYTES_PER_S)
+
+    def print_result() -> bool:
+        outcome = row.print_result()
+        share = outcome.slowest * SLOW_HOLDER_BYTES_PER_S / NODE_BYTES_PER_S
+        is_quick = check("time relative to the holder's link", share, at_most=SLOW_HOLDER_SHARE_MAX)
+        return check("further copies", outcome.upstream_copies - 1, at_most=FURTHER_COPIES_MAX) and is_quick
+
+    return print_result
+
+
 def few(runs: Runs, nodes: Sequence[int] | None, _up_to: int) -> PrintResult:
     """Only a tenth of the nodes want the content; with leases, the others must not download any of it."""
     count = nodes[0] if nodes else CHOICES_NODES
@@ -346,6 +362,7 @@ LINES: dict[str, Callable[[Runs, Sequence[int] | None, int], PrintResult]] = {
     "zones": zones,
     "rolling": one_after_the_other,
     "holders": holders,
+    "slow-holder": slow_holder,
     "layers": layers,
     "few": few,
     "registry": registry,

@@ -73,7 +73,16 @@ class Cluster:
             self.sources = Sources(upstream, InOrder([shared], upstream), [store], limits(self._schedule))
             return
         peers = Peers(gossip, client, self._ranking, self._bitfields, metrics=metrics, received=download.charge)
-        swarm = Swarm(peers, [shared], upstream, self._leases, chunk_size=settings.chunk_size, rng=rng, metrics=metrics)
+        swarm = Swarm(
+            peers,
+            [shared],
+            upstream,
+            self._leases,
+            chunk_size=settings.chunk_size,
+            rng=rng,
+            metrics=metrics,
+            tasks=tasks,
+        )
         self._delegate = NameDelegate(swarm.roster, client, self._ranking)
         self.witnesses = NodeWitnesses(peers, swarm.roster, client)
         self.sources = Sources(

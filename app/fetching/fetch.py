@@ -38,6 +38,7 @@ from app.errors import (
 )
 from app.fetching.background import SMALL_BYTES, Background
 from app.fetching.hosts import WAIT_SECONDS, Hosts
+from app.fetching.in_order import OptionalOffer
 from app.fetching.limit import Limits
 from app.fetching.paced import paced
 from app.fetching.state import FetchState
@@ -244,7 +245,7 @@ class Fetch(ABC):
                 problems.append(without_frames(error))
             if self._is_done:
                 return
-            got_no_connection = self.state is FetchState.QUEUED_FOR_UPSTREAM
+            got_no_connection = self.state is FetchState.QUEUED_FOR_UPSTREAM and not isinstance(offer, OptionalOffer)
             if got_no_connection or (problems and isinstance(problems[-1], ContentChanged | FetchDeferred)):
                 break
         raise anew(self._most_informative(problems))
@@ -283,7 +284,7 @@ class Fetch(ABC):
         if not self._has_asked_upstream:
             self._asked_at = time.monotonic()
         if offer.kind is SourceKind.UPSTREAM:
-            self._has_asked_upstream = True
+            self._has_asked_upstream = not isinstance(offer, OptionalOffer)
             await self._attempt_upstream(offer)
         else:
             self.enter(FetchState.AT_NODE)

@@ -49,6 +49,10 @@ class RunOffer:
         await self.offer.fetch(span, sink)
 
 
+class OptionalOffer(RunOffer):
+    """An offer of upstream for chunks that peers have too. Their offers follow if it fails."""
+
+
 def next_in_order(wanted: int, first: int) -> int:
     """The lowest set bit of `wanted` from bit `first` on; if there is none, the lowest of all."""
     ahead = wanted >> first

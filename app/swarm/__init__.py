@@ -54,6 +54,12 @@ homes fail, or no node makes progress for 15 s, a node asks upstream without a l
 So a failure or a disagreement costs time and extra copies of some chunks. If no source makes progress for
 `--mirror-timeout` before a blob's first byte, containerd gets an error, and takes that blob from the registry.
 
+If all holders are slow
+-----------------------
+
+A node whose *intake* from all peers stays low asks for the blob's one *detour lease*. With that, it tries upstream, and
+fetches the rest from there if that is much faster. To the other nodes, it is just a further, faster holder.
+
 If a node is new
 ----------------
 
@@ -71,6 +77,7 @@ The modules
     `policy`                 all decisions, without I/O; the simulation in `bench` runs them too
     `swarm`                  turns the selector's steps into offers for `app.fetching`
     `client`, `server`       the two sides of the requests, which `protocol` specifies
+    `detouring`              the requests of a detour
     `guides`                 lets a node follow the order in which a program has read a blob on a peer, its *guide*
     `joining`, `advertiser`  the connection to gossip
     `first_requests`         holds requests until gossip knows what the others have

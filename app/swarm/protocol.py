@@ -11,6 +11,7 @@ Nodes of different releases form one cluster, so it must not change (docs/design
     POST /contents/<key>/parts   for a JSON list of such parts: one checksum for all, and their bytes
     GET  /names/<identity>       JSON: the remembered resolution of a tag or URL
 
+A blob's detour lease (`policy.detours`) is the lease for the first byte of the key `detour:<its common name>`.
 `app.calls` has the requests that are not about chunks.
 
 The response with a chunk has status 206, and its checksum (`app/cache/hashing.py`) in hexadecimal in

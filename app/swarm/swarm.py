@@ -11,6 +11,7 @@ from collections.abc import Callable, Collection, Container, Iterable, Iterator,
 from functools import partial
 
 from app.cache import advertised
+from app.concurrency.tasks import Tasks
 from app.content.byte_range import ByteRange, chunk_count, chunk_range
 from app.content.key import ContentKey, common_name
 from app.content.source import Content, Offer, Source, Want
@@ -21,6 +22,7 @@ from app.fetching.scattered import CHUNKS_WITHOUT_PARTS
 from app.observability.metrics import Metrics
 from app.swarm import protocol
 from app.swarm.client import KEEPERS_ASKED_MAX, ChunkRequest, PeerOffer, Peers
+from app.swarm.detouring import Detouring
 from app.swarm.policy import Ask, Leases, Postpone, ReplyKind, Role, Roster, SourceSelector, chunk_hash
 from app.swarm.policy.ranking import FIRST_SHARE
 from peerd_gossip import Member, MemberState, key_hash
@@ -60,6 +62,7 @@ class Swarm:
         chunk_size: int,
         rng: random.Random,
         metrics: Metrics,
+        tasks: Tasks,
     ) -> None:
         self._peers = peers
         self._local = local
@@ -67,6 +70,7 @@ class Swarm:
         self._leases = leases
         self._chunk_size = chunk_size
         self._rng = rng
+        self._detouring = Detouring(peers, upstream, leases, tasks, chunk_size=chunk_size, others=self.others)
         self._discovery_duration = metrics.discovery_duration.labels(peers.gossip.me.name)
         self._roster: Roster | None = None
         self._roster_until = 0.0
@@ -111,9 +115,11 @@ class Swarm:
         )
 
     def _peer_offers(self, view: "_ClusterView", selector: SourceSelector, want: Want) -> Iterator[Offer]:
-        """Yield the nodes that the selector names, until it is upstream's turn. Raises FetchDeferred."""
+        """Yield the nodes that the selector names, and detours, until it is upstream's turn. Raises FetchDeferred."""
         reported: dict[str, int] = {}
         while True:
+            if (detour := self._detouring.offer(view, view.content, selector.chunk, want)) is not None:
+                yield detour
             began = time.perf_counter()
             step = selector.next()
             self._discovery_duration.observe(time.perf_counter() - began)
@@ -121,7 +127,7 @@ class Swarm:
                 raise FetchDeferred(f"chunk {selector.chunk} of {view.content.key}: the nodes that have it are busy")
             if not isinstance(step, Ask):
                 return
-            if (offer := self._offer(step, view, selector)) is None:
+            if (offer := self._offer(step, view, selector, want)) is None:
                 selector.failed(step.member)
                 continue
             yield offer
@@ -208,7 +214,7 @@ class Swarm:
         """Choose at random, regardless of earlier behaviour: only nodes that are currently avoided may be left."""
         return self._rng.sample(sorted(names), min(len(names), most))
 
-    def _offer(self, step: Ask, view: "_ClusterView", selector: SourceSelector) -> PeerOffer | None:
+    def _offer(self, step: Ask, view: "_ClusterView", selector: SourceSelector, want: Want) -> PeerOffer | None:
         if (member := self._peers.gossip.member(step.member)) is None:
             return None
         seconds = min(selector.deadline.seconds_for(member.name), self._peers.ranking.answer_seconds(member))
@@ -216,7 +222,8 @@ class Swarm:
         request = view.request(member, selector.chunk, seconds, without)
         # From another zone, a run would bring chunks whose leases for this zone other nodes may get.
         stop = view.run_stop(selector.chunk) if member.zone == self._peers.gossip.me.zone else 0
-        return PeerOffer(self._peers, request, partial(selector.instead_of, member.name), step.delay, stop)
+        check = partial(self._detouring.check, view, view.content, selector.chunk, want, member.name)
+        return PeerOffer(self._peers, request, partial(selector.instead_of, member.name), step.delay, stop, check)
 
     def choose(self, content: Content, wanted: int, first: int) -> int:
         """See `Asker`. Nodes that fetch the same blob begin with random pieces, so that they have some to trade."""

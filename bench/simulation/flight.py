@@ -5,6 +5,7 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
 from app.content.source import Want
+from app.swarm.policy.detours import Detour
 from app.swarm.policy.replies import Role
 from app.swarm.policy.source_selection import SourceSelector
 from app.swarm.policy.watch import Watch
@@ -43,6 +44,7 @@ class Flight:
     is_probe: bool = False
     is_at_upstream: bool = False
     from_upstream: Transfer | None = None
+    detour: Detour | None = None
 
     @property
     def is_in_progress(self) -> bool:
@@ -71,6 +73,7 @@ class Request:
     done: bool = False
     is_awaited: bool = False
     held_seconds: float = 0.0
+    counted: int = 0
 
     @property
     def wait_seconds(self) -> float:

@@ -44,8 +44,8 @@ class Listener:
             link_share=link_share,
         )
         at_once = None if choices.busy else SENDING_AT_ONCE
-        self._up = Uplink(events, bytes_per_s, at_once=at_once, timeout_seconds=TAKE_SECONDS)
-        self._leases = Leases()
+        self.up = Uplink(events, bytes_per_s, at_once=at_once, timeout_seconds=TAKE_SECONDS)
+        self.leases = Leases()
         self._requests: dict[Request, None] = {}
 
     def receive(self, request: Request) -> None:
@@ -82,24 +82,24 @@ class Listener:
 
     def grants(self, content: str, chunk: int, asker: Member) -> bool:
         """Return whether this node, as its home, grants the lease for a further chunk of a run."""
-        return self._leases.ask(content, chunk, asker.name, same_zone=asker.zone == self._member.zone) == GRANTED
+        return self.leases.ask(content, chunk, asker.name, same_zone=asker.zone == self._member.zone) == GRANTED
 
     def lease_holder(self, content: str, chunk: int) -> str | None:
         """Return the node to which this one granted the lease for a chunk."""
-        return self._leases.lease_holder(content, chunk)
+        return self.leases.lease_holder(content, chunk)
 
     def forget(self, request: Request) -> None:
         """The asker no longer waits for this request."""
         self._requests.pop(request, None)
         if request.transfer is not None and not request.transfer.aborted and request.transfer.left:
-            self._up.abort(request.transfer)
+            self.up.abort(request.transfer)
             self._admission.ended(request.flight.holding.content.name, request.flight.chunk)
 
     def close(self, *, without_power: bool) -> None:
         """The node has died. Without power, waiting nodes get no error."""
         for request in tuple(self._requests):
             if request.transfer is not None:
-                self._up.abort(request.transfer)
+                self.up.abort(request.transfer)
             if not without_power:
                 self._events.after(LATENCY_SECONDS, request.asker.hear, request, ReplyKind.FAILED)
 
@@ -113,7 +113,7 @@ class Listener:
         chunk = request.flight.chunk
         asker = request.asker.member
         same_zone = asker.zone == self._member.zone
-        lease = self._leases.ask(name, chunk, asker.name, same_zone=same_zone, without=request.without)
+        lease = self.leases.ask(name, chunk, asker.name, same_zone=same_zone, without=request.without)
         self._answer(request, lease.answer, lease.alternates, bits)
 
     def _answer(
@@ -141,7 +141,7 @@ class Listener:
         self._admission.add_receiver(name, chunk, asker.member.name)
         bits = self._reported(holding.bits)
         request.transfer = Transfer(asker.down, partial(self._sent, request, bits), partial(self.forget, request))
-        self._up.send(request.transfer)
+        self.up.send(request.transfer)
 
     def _sent(self, request: Request, bits: int | None) -> None:
         name = request.flight.holding.content.name

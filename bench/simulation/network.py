@@ -15,7 +15,7 @@ from dataclasses import dataclass, field
 from bench.simulation.events import Events
 
 CHUNK_SIZE_BYTES = 1 << 20
-PIECES = 4
+PIECES, SMALL_PIECES = 4, 64
 LATENCY_SECONDS = 0.001
 """In one direction."""
 
@@ -39,17 +39,16 @@ class SimulatedContent:
 class Downlink:
     """The receiving direction of a node's link."""
 
-    __slots__ = ("_free_at", "bytes_per_s", "dead", "piece_seconds")
+    __slots__ = ("_free_at", "bytes_per_s", "dead")
 
     def __init__(self, bytes_per_s: float) -> None:
         self.bytes_per_s = bytes_per_s
         self.dead = False
-        self.piece_seconds = CHUNK_SIZE_BYTES / PIECES / bytes_per_s
         self._free_at = 0.0
 
-    def carry(self, earliest: float) -> float:
+    def carry(self, earliest: float, seconds: float) -> float:
         """Return when a piece that arrives at `earliest` has been received. Must be called in chronological order."""
-        self._free_at = max(earliest, self._free_at) + self.piece_seconds
+        self._free_at = max(earliest, self._free_at) + seconds
         return self._free_at
 
 
@@ -63,6 +62,7 @@ class Transfer:
     into: Downlink
     arrived: Callable[[], None]
     lost: Callable[[], None]
+    pieces: int = PIECES
     left: int = PIECES
     begun: bool = False
     aborted: bool = False
@@ -72,7 +72,7 @@ class Transfer:
     def received(self, now: float) -> int:
         """Return the number of bytes received."""
         pieces = sum(min((now - first) / (last - first), 1.0) for first, last in self.arrivals if first < now)
-        return int(pieces * CHUNK_SIZE_BYTES / PIECES)
+        return int(pieces * CHUNK_SIZE_BYTES / self.pieces)
 
 
 class Uplink:
@@ -87,6 +87,7 @@ class Uplink:
         "_events",
         "_in_flight",
         "_piece_seconds",
+        "_pieces",
         "_timeout_seconds",
         "_turns",
         "_waiting",
@@ -97,12 +98,18 @@ class Uplink:
     ) -> None:
         self._events = events
         self._piece_seconds = CHUNK_SIZE_BYTES / PIECES / bytes_per_s
+        self._pieces = PIECES
         self._at_once = at_once
         self._timeout_seconds = timeout_seconds
         self._turns: deque[Transfer] = deque()
         self._waiting: deque[Transfer] = deque()
         self._in_flight = 0
         self._busy = False
+
+    def limit(self, bytes_per_s: float) -> None:
+        """Slow an idle link down. It then sends small pieces, or receivers would take the gaps for stalls."""
+        self._pieces = SMALL_PIECES
+        self._piece_seconds = CHUNK_SIZE_BYTES / SMALL_PIECES / bytes_per_s
 
     def send(self, transfer: Transfer) -> None:
         """Start a transfer, or queue it."""
@@ -120,6 +127,7 @@ class Uplink:
 
     def _begin(self, transfer: Transfer) -> None:
         transfer.begun = True
+        transfer.pieces = transfer.left = self._pieces
         self._in_flight += 1
         self._turns.append(transfer)
         if not self._busy:
@@ -142,12 +150,13 @@ class Uplink:
                 self._events.after(self._timeout_seconds, transfer.lost)
             else:
                 reached = self._events.now + LATENCY_SECONDS
-                through = transfer.into.carry(reached)
+                seconds = CHUNK_SIZE_BYTES / transfer.pieces / transfer.into.bytes_per_s
+                through = transfer.into.carry(reached, seconds)
                 transfer.arrivals.append((reached, through))
                 transfer.left -= 1
                 if not transfer.left:
                     self._events.at(through, self._delivered, transfer)
-                elif (carried_from := through - transfer.into.piece_seconds) > reached:
+                elif (carried_from := through - seconds) > reached:
                     self._events.at(carried_from, self._send_on, transfer)
                 else:
                     self._turns.append(transfer)

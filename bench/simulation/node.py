@@ -1,8 +1,8 @@
 """A simulated node: the decision code of a real node, with events and simulated links instead of threads and sockets.
 
-`SourceSelector`, `Bitfields`, `Ranking`, `Delays`, `Watch`, `Parallelism` and `home` are the real code. This module
-replaces the parts of `fetching/flights.py`, `fetching/prefetch.py`, `swarm.py` and `peers.py` that connect their
-decisions. `listener` is the answering side, and `names` resolves the tag.
+`SourceSelector`, `Bitfields`, `Ranking`, `Delays`, `Watch`, `Detours`, `Parallelism` and `home` are the real code.
+This module replaces the parts of `fetching/flights.py`, `fetching/prefetch.py`, `swarm.py` and `peers.py` that connect
+their decisions. `listener` is the answering side, and `names` resolves the tag.
 """
 
 import asyncio
@@ -24,10 +24,12 @@ from app.fetching.prefetch import busy_seconds
 from app.swarm.client.peers import SILENT_SECONDS
 from app.swarm.policy.bitfields import Bitfields
 from app.swarm.policy.delays import Delays
+from app.swarm.policy.detours import Detour, Detours, holders_of, lease_home, lease_name
 from app.swarm.policy.home import Rendezvous, Roster
+from app.swarm.policy.intake import Intake
 from app.swarm.policy.ranking import FIRST_SHARE, Ranking
 from app.swarm.policy.replies import Reply, ReplyKind, Role
-from app.swarm.policy.source_selection import Ask, Postpone, SourceSelector
+from app.swarm.policy.source_selection import Ask, AskUpstream, Postpone, SourceSelector
 from app.swarm.policy.watch import CHECK_SECONDS, CHECK_SECONDS_MAX, RequestState, Watch
 from app.swarm.swarm import LEASES_AT_ONCE, LEASES_SECONDS
 from bench.simulation.choices import Choices
@@ -84,6 +86,8 @@ class Node:
         self._is_checking = False
         self._process = Process(processors)
         self._delays = Delays(cluster.events.clock)
+        self._intake = Intake(cluster.events.clock)
+        self._detours = Detours(cluster.events.clock, self._intake)
         self.names = Names(self, cluster, self._delays)
         self.requests = 0
         self.contacts: set[Node] = set()
@@ -240,7 +244,8 @@ class Node:
     def _take_step(self, flight: Flight) -> None:
         if not self.alive or flight.selector is None:
             return
-        step = flight.selector.next()
+        flight.detour = self._detour_for(flight)
+        step = flight.selector.next() if flight.detour is None else AskUpstream()
         if isinstance(step, Postpone):
             self._end(flight, False)
         elif isinstance(step, Ask):
@@ -259,6 +264,9 @@ class Node:
         while (flight := self._for_upstream.take()) is not None:
             self._parallelism.begin(self._events.now)
             self._keep_to_piece(flight)
+            if flight.detour is not None:
+                self._take_detour(flight, flight.detour)
+                continue
             if flight.is_probe:
                 self._shorten(flight, _piece_of(flight.holding, flight.chunk).stop)
             self._lease(flight, flight.chunk + 1)
@@ -317,6 +325,8 @@ class Node:
         self._cluster.upstream.ended(flight.holding.content.name, flight.chunk, self.member.name)
         self._cluster.carried(None, self.member)
         self._parallelism.received(CHUNK_SIZE_BYTES, self._events.now)
+        if flight.detour is not None:
+            flight.detour.count(CHUNK_SIZE_BYTES)
         if self._land(flight, goes_on=True):
             self._ask_upstream(flight)
         else:
@@ -363,6 +373,62 @@ class Node:
 
     def _runs(self) -> list[Flight]:
         return list(dict.fromkeys(self._flights.values()))
+
+    # Detours, as in `app/swarm/detouring.py`. Here, a run is judged only at its end.
+
+    def _detour_for(self, flight: Flight) -> Detour | None:
+        name = flight.holding.content.name
+        return self._detours.for_chunk(_ClusterView(self, self._cluster, name), name, flight.chunk)
+
+    def _take_detour(self, flight: Flight, detour: Detour) -> None:
+        began = self._events.now
+        before = detour.received
+
+        def end(_landed: bool) -> None:
+            detour.judge(detour.received - before, self._events.now - began)
+            detour.end()
+
+        detour.begin()
+        flight.waiters.append(end)
+        self._ask_upstream(flight)
+
+    def _leaves_for_detour(self, request: Request) -> bool:
+        flight = request.flight
+        content = flight.holding.content
+        if not self._choices.detours or request.server.holdings[content.name].bits != content.every:
+            return False
+        self._intake.sending(request.server.member.name, is_hindered=False)
+        if (detour := self._detour_for(flight)) is not None:
+            return detour.leave_peer(self._events.now)
+        view = _ClusterView(self, self._cluster, content.name)
+        missing_bytes = (content.chunks - flight.holding.bits.bit_count()) * CHUNK_SIZE_BYTES
+        holders = partial(holders_of, view, flight.chunk)
+        is_in_crowd = self._others(flight.holding) > 0
+        if detour := self._detours.propose("upstream", content.name, holders, missing_bytes, is_in_crowd=is_in_crowd):
+            home = self._cluster.node(lease_home(view, content.name, flight.chunk).name)
+            self.send(home, partial(self._ask_for_detour, home, content, detour))
+        return False
+
+    def _ask_for_detour(self, home: "Node", content: SimulatedContent, detour: Detour) -> None:
+        if not home.alive:
+            return
+        lease = self._detours.lease(content.name)
+        name = lease_name(content.name)
+        same_zone = home.member.zone == self.member.zone
+        reply = home.listener.leases.ask(name, 0, self.member.name, same_zone=same_zone, without=lease.without)
+        if not reply.alternates:
+            lease.granted(detour, self._events.now)
+        elif (other := self._cluster.node(reply.alternates[0])).alive:
+            bits = other.holdings[content.name].bits
+            self.bitfields.learn(content.name, other.member.name, bits)
+            lease.held_by(other.member.name, content.chunks - bits.bit_count(), self._events.now)
+        else:
+            lease.held_by(other.member.name, None, self._events.now)
+
+    def _count(self, request: Request) -> None:
+        received = request.received(self._events.now)
+        self._intake.received(received - request.counted)
+        request.counted = received
 
     # Requests to other nodes
 
@@ -421,10 +487,15 @@ class Node:
         flight = request.flight
         received = request.received(self._events.now) or None  # The headers of a response arrive with its first piece.
         held = request.wait_seconds if received is None else 0.0
+        self._count(request)
         if received == CHUNK_SIZE_BYTES and request.server.alive:  # It waits for this node's processors.
             return
         if received and request.watch.waited >= CHECK_SECONDS_MAX:
             self._delays.sending(request.server.member.name, request.watch.waited * CHUNK_SIZE_BYTES / received)
+            if self._leaves_for_detour(request):
+                self._is_over(request)
+                self._go_on(request, Reply(ReplyKind.BUSY))
+                return
         match request.watch.check(received, self._events.now, self._delays.timeout(), held):
             case RequestState.STALLED:
                 self.ranking.silent(request.server.member)
@@ -480,6 +551,7 @@ class Node:
             self._take_step(flight)
 
     def _is_over(self, request: Request) -> None:
+        self._count(request)
         request.done = True
         request.flight.request = None
         request.server.listener.forget(request)

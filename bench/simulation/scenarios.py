@@ -4,6 +4,7 @@ from collections import defaultdict
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from statistics import median
+from typing import Any
 
 from bench.simulation.choices import Choices
 from bench.simulation.cluster import AS_SHIPPED, Cluster, Pull
@@ -119,17 +120,32 @@ def rolling(nodes: int, *, seed: int, at_once: int = 1, chunks: int = CHUNKS, zo
     return _outcome(cluster, cluster.pulls[at_once:], [content])
 
 
-def crowd_at_holders(nodes: int, *, seed: int, holders: int, chunks: int = CHUNKS) -> Outcome:
-    """A flash crowd for a blob that `holders` further nodes have read before. The durations exclude these."""
-    cluster = Cluster(holders + nodes, seed=seed)
-    content = SimulatedContent("content", chunks)
+def crowd_at_holders(
+    nodes: int,
+    *,
+    seed: int,
+    holders: int,
+    chunks: int = CHUNKS,
+    contents: int = 1,
+    holder_bytes_per_s: float | None = None,
+    **options: Any,
+) -> Outcome:
+    """A flash crowd for blobs that `holders` further nodes have read before. The durations exclude these.
+
+    From then on, they send at `holder_bytes_per_s`, if it is set. The `options` are those of `Cluster`.
+    """
+    cluster = Cluster(holders + nodes, seed=seed, **options)
+    wanted = [SimulatedContent(f"content{number or ''}", chunks // contents) for number in range(contents)]
     cluster.settle(cluster.members)
     for group in (cluster.members[:holders], cluster.members[holders:]):
         for member in group:
             start = cluster.events.now + KNOWN_AFTER_SECONDS + cluster.rng.uniform(0, START_WITHIN_SECONDS)
-            cluster.pull_at(start, member, [content], CONTENTS_AT_ONCE)
+            cluster.pull_at(start, member, wanted, CONTENTS_AT_ONCE)
         cluster.run()
-    return _outcome(cluster, cluster.pulls[holders:], [content])
+        if holder_bytes_per_s is not None:
+            for member in cluster.members[:holders]:
+                cluster.node(member.name).listener.up.limit(holder_bytes_per_s)
+    return _outcome(cluster, cluster.pulls[holders * contents :], wanted)
 
 
 def _outcome(cluster: Cluster, pulls: Iterable[Pull], contents: Iterable[SimulatedContent]) -> Outcome:

@@ -34,6 +34,23 @@ def test_a_crowd_gets_from_busy_holders_instead_of_upstream(holders: int) -> Non
     assert outcome.slowest < 2, "the holders' links alone would need at least four times as long"
 
 
+@pytest.mark.parametrize("nodes", [1, sized(4, soak=20)])
+def test_a_slow_only_holder_costs_one_more_copy_instead_of_its_time(nodes: int) -> None:
+    outcome = crowd_at_holders(nodes, seed=1, holders=1, chunks=64, holder_bytes_per_s=1e6)
+    assert outcome.upstream_copies <= 2
+    assert outcome.slowest * outcome.line_seconds < 20, "the holder's link needs 67 s"
+
+
+def test_without_detours_a_node_is_tied_to_a_slow_only_holder() -> None:
+    outcome = crowd_at_holders(1, seed=1, holders=1, chunks=64, holder_bytes_per_s=1e6, choices=Choices(detours=False))
+    assert outcome.slowest * outcome.line_seconds > 60
+
+
+def test_a_node_whose_own_link_is_slow_only_tries_upstream() -> None:
+    outcome = crowd_at_holders(1, seed=1, holders=1, chunks=64, node_bytes_per_s=2e6, holder_bytes_per_s=4e6)
+    assert 1 < outcome.upstream_copies <= 1 + 8 / 64, "two runs"
+
+
 @pytest.mark.parametrize("seed", SEEDS[:1])
 def test_slow_and_dead_nodes_hardly_delay_the_others(seed: int) -> None:
     outcome = flash_crowd(sized(40, soak=100), seed=seed, chunks=384, slow=1, killed=1)

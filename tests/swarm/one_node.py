@@ -4,6 +4,7 @@ import random
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 
+from app.concurrency.tasks import Tasks
 from app.content.byte_range import ByteRange
 from app.content.key import ContentKey
 from app.content.location import FileAtUrl
@@ -78,7 +79,14 @@ class SwarmSetup:
         )
         self.leases = Leases()
         self.swarm = Swarm(
-            self.peers, [], self.upstream, self.leases, chunk_size=CHUNK_SIZE, rng=random.Random(1), metrics=metrics
+            self.peers,
+            [],
+            self.upstream,
+            self.leases,
+            chunk_size=CHUNK_SIZE,
+            rng=random.Random(1),
+            metrics=metrics,
+            tasks=Tasks(),
         )
 
     def offer(self, chunk: int, *, awaited: bool = False) -> Offer:

@@ -24,6 +24,7 @@ from app.swarm.client import ChunkRequest, Declined, PeerClient, Peers
 from app.swarm.client.peer_client import Lane
 from app.swarm.guides import find_guide
 from app.swarm.policy import Admission, Bitfields, Leases, Ranking, Reply, ReplyKind, Roster, chunk_hash
+from app.swarm.policy.detours import lease_name
 from app.swarm.policy.home import Rendezvous
 from app.swarm.server.peer_listener import PeerListener
 from peerd_gossip import Member
@@ -49,6 +50,10 @@ def test_headers() -> None:
         "WAIT_HEADER": "X-MS-Peerd-Wait",
         "FROM_MEMORY_HEADER": "X-MS-Peerd-FromMemory",
     }
+
+
+def test_name_of_a_detour_lease() -> None:
+    assert lease_name("sha256:a") == "detour:sha256:a"
 
 
 def test_name_in_certificates() -> None:

@@ -1,7 +1,7 @@
 """Fetches a chunk or a run from one node, and ends the request if the node has stalled, or is slow.
 
-A slow node is only left if another one has the chunk, never for upstream. It then counts as a busy node that has named
-the other. The chunk is fetched anew, because only a whole one can be checked. `watch` decides whether a node is slow.
+A slow node is only left if another one has the chunk, or for a detour (`policy.detours`). It then counts as busy.
+The chunk is fetched anew, because only a whole one can be checked. `watch` decides whether a node is slow.
 """
 
 import asyncio
@@ -26,7 +26,8 @@ class PeerOffer(NodeOffer):
     """A node that may have the chunk, or the chunk's home, which may grant a lease.
 
     `another` returns a node to ask instead if this one is slow, or None. The chunks before `run_stop` may be requested
-    too. After a failed `fetch`, `reply` has the reason.
+    too. After a failed `fetch`, `reply` has the reason. `check_detour` is called while the node is sending, with
+    whether this node is busy (`Intake.sending`), and returns whether to leave it for upstream.
     """
 
     peers: Peers
@@ -34,11 +35,13 @@ class PeerOffer(NodeOffer):
     another: Callable[[], str | None] = lambda: None
     delay: float = 0.0
     run_stop: int = 0
+    check_detour: Callable[[bool], bool] = lambda _is_hindered: False
     reply: Reply = field(default_factory=Reply)
     _was_from_memory: bool = False
     _watch: Watch | None = None
     _chunks: int = 0
     _arrived: int = 0
+    _counted: int = 0
     _timer: asyncio.TimerHandle | None = None
 
     kind = SourceKind.PEER
@@ -82,8 +85,9 @@ class PeerOffer(NodeOffer):
             self.reply = declined.reply
             raise
         except TimeoutError:
-            raise SourceUnavailable("is slow" if self.reply.alternates else "sent no data") from None
+            raise SourceUnavailable("is slow" if self.reply.answer is ReplyKind.BUSY else "sent no data") from None
         finally:
+            self._count(lane.received)
             if self._timer is not None:
                 self._timer.cancel()
 
@@ -98,10 +102,22 @@ class PeerOffer(NodeOffer):
     def _check(self, lane: Lane, limit: asyncio.Timeout, due_at: float) -> None:
         if (late := (now := time.perf_counter()) - due_at) > CHECK_SECONDS:
             self.peers.delays.add(late)
-        if lane.began and not lane.is_writing and self._must_end(lane, now):  # Otherwise this node does not read.
+        if lane.has_answered and self._leaves_for_detour(lane, is_hindered=lane.is_writing or late > CHECK_SECONDS):
+            self.reply = Reply(ReplyKind.BUSY)
+            limit.reschedule(0)
+        elif lane.began and not lane.is_writing and self._must_end(lane, now):  # Otherwise this node does not read.
             limit.reschedule(0)
         else:
             self._check_after(CHECK_SECONDS if self._watch is None else self._watch.interval, lane, limit)
+
+    def _count(self, arrived: int) -> None:
+        if arrived > self._counted:
+            self.peers.intake.received(arrived - self._counted)
+            self._counted = arrived
+
+    def _leaves_for_detour(self, lane: Lane, *, is_hindered: bool) -> bool:
+        self._count(lane.received + lane.pending())
+        return self.check_detour(is_hindered)
 
     def _must_end(self, lane: Lane, now: float) -> bool:
         """Judge the current chunk of the request."""

@@ -5,6 +5,7 @@ This is the I/O part; `source_selection` and `ranking` decide which nodes to ask
 A chunk is only accepted if it has the checksum that the node sent with it.
 """
 
+import asyncio
 import logging
 import time
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
@@ -22,6 +23,7 @@ from app.swarm import protocol
 from app.swarm.client import asking
 from app.swarm.client.peer_client import ChunkRequest, Declined, Lane, PeerClient
 from app.swarm.policy import Bitfields, Ranking, Reply, ReplyKind
+from app.swarm.policy.intake import Intake
 from peerd_gossip import Member, MemberState, key_hash
 
 log = logging.getLogger(__name__)
@@ -79,9 +81,10 @@ class Peers:
         self.bitfields = bitfields
         self._client = client
         self.delays = client.delays
+        self.intake = Intake(time.monotonic)
         self.metrics = metrics
 
-    async def ask(self, request: ChunkRequest, span: ByteRange, lane: Lane) -> None:
+    async def ask(self, request: ChunkRequest, span: ByteRange, lane: Lane) -> Reply:
         """Let a node send a chunk into `lane`, and learn from its response. Raises Declined and SourceError."""
         member = request.member
         content = request.content
@@ -100,6 +103,18 @@ class Peers:
                 self._count(member, lane.received)
         self.ranking.sent(member, lane.received, time.perf_counter() - lane.began - reply.held_seconds)
         self._learn(request, reply)
+        return reply
+
+    async def reply_to(self, request: ChunkRequest) -> Reply:
+        """Return what a node reports in its response, without the bytes. The reply is empty if the node fails."""
+        try:
+            async with asyncio.timeout(max(request.answer_seconds, self.delays.timeout())):
+                return await self.ask(request, request.chunk, Lane(None))
+        except Declined as declined:
+            return declined.reply
+        except (SourceError, TimeoutError) as error:
+            log.debug("%s: %s", request.member.name, str(error) or "did not respond")
+            return Reply()
 
     async def _ask_to_check(self, request: ChunkRequest, position: int) -> None:
         """A later chunk of a run was wrong, and the node had not hashed it. It does so before it sends a byte alone.
@@ -131,13 +146,9 @@ class Peers:
 
     async def leased_until(self, request: ChunkRequest) -> int:
         """Ask a home for leases. Returns the position before which no other node has one, in any zone."""
-        try:
-            await self.ask(request, request.chunk, Lane(None))
-        except Declined as declined:
-            if declined.reply.answer is ReplyKind.LEASE and not declined.reply.alternates:
-                return max(request.chunk.stop, declined.reply.leased_until)
-        except SourceError as error:
-            log.debug("%s: %s", request.member.name, error)
+        reply = await self.reply_to(request)
+        if reply.answer is ReplyKind.LEASE and not reply.alternates:
+            return max(request.chunk.stop, reply.leased_until)
         return request.chunk.start
 
     def _learn(self, request: ChunkRequest, reply: Reply) -> None:
