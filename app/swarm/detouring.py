@@ -59,14 +59,15 @@ class Detouring:
         """Decide whether to end the transfer of the run from this chunk. See `Intake.sending` for `is_hindered`."""
         if content.location is None or not _may_detour(content, want) or sender not in view.whole_holders(chunk):
             return False
-        self._peers.intake.sending(sender, is_hindered=is_hindered)
+        is_in_crowd = self._others(content) > 0
+        is_crowd_busy = is_in_crowd and self._peers.delays.are_most_late()
+        self._peers.intake.sending(sender, is_hindered=is_hindered or is_crowd_busy)
         name = common_name(content.key.text)
         if (detour := self._detours.for_chunk(view, name, chunk)) is not None:
             return detour.leave_peer(_now())
         if want.awaited or want.has_local_client():
             holders = partial(holders_of, view, chunk)
             missing_bytes = content.size - want.own_chunks().bit_count() * self._chunk_size
-            is_in_crowd = self._others(content) > 0
             detour = self._detours.propose(content.location.host, name, holders, missing_bytes, is_in_crowd=is_in_crowd)
             if detour is not None:
                 asking = self._ask_for_lease(lease_home(view, name, chunk), content, detour)

@@ -397,13 +397,13 @@ class Node:
         content = flight.holding.content
         if not self._choices.detours or request.server.holdings[content.name].bits != content.every:
             return False
-        self._intake.sending(request.server.member.name, is_hindered=False)
+        is_in_crowd = self._others(flight.holding) > 0
+        self._intake.sending(request.server.member.name, is_hindered=is_in_crowd and self._delays.are_most_late())
         if (detour := self._detour_for(flight)) is not None:
             return detour.leave_peer(self._events.now)
         view = _ClusterView(self, self._cluster, content.name)
         missing_bytes = (content.chunks - flight.holding.bits.bit_count()) * CHUNK_SIZE_BYTES
         holders = partial(holders_of, view, flight.chunk)
-        is_in_crowd = self._others(flight.holding) > 0
         if detour := self._detours.propose("upstream", content.name, holders, missing_bytes, is_in_crowd=is_in_crowd):
             home = self._cluster.node(lease_home(view, content.name, flight.chunk).name)
             self.send(home, partial(self._ask_for_detour, home, content, detour))

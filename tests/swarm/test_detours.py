@@ -2,6 +2,7 @@
 
 import pytest
 
+from app.swarm.policy.delays import Delays
 from app.swarm.policy.detours import (
     CLOSED_SECONDS,
     IDLE_SECONDS,
@@ -70,6 +71,14 @@ def test_a_holder_that_stays_slow_causes_a_trial(how) -> None:
 )
 def test_no_trial(how) -> None:
     assert Receiver().receive(**how) is None
+
+
+@pytest.mark.parametrize(("others", "is_busy"), [(0.01, False), (0.15, True)])
+def test_one_late_peer_is_not_a_busy_crowd(others: float, is_busy: bool) -> None:
+    delays = Delays(lambda: 0.0)
+    for seconds in [1.0, others] * 8:
+        delays.add(seconds)
+    assert delays.are_most_late() == is_busy
 
 
 def test_a_detour_needs_the_lease_and_leaves_out_chunks_of_other_peers() -> None:

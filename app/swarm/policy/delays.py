@@ -21,6 +21,9 @@ TIMES, SECONDS_MAX = 10, 20.0
 OVERLOAD_SECONDS, OVERLOAD_SAMPLES_MIN = 1.0, 4
 """The cluster is overloaded if at least this many delays are known, and a quarter of them are this long."""
 
+LATE_SECONDS = 0.08
+"""A response from memory takes this long only behind a full link or busy processors."""
+
 PACE_SECONDS, PACE_TIMES, PACES_MAX = 10.0, 3, 16
 """How long the pace of a peer counts. A node may be silent for this many times as long as peers need for a MiB."""
 
@@ -71,6 +74,11 @@ class Delays:
         """Whether responses from memory are so late that a few requests in turn would use up a client's patience."""
         recent = _recent(self._delays, self._clock())
         return len(recent) >= OVERLOAD_SAMPLES_MIN and _upper_quartile(recent) >= OVERLOAD_SECONDS
+
+    def are_most_late(self) -> bool:
+        """Whether three quarters of the responses are late. In a crowd, one slow peer does not cause that."""
+        recent = _recent(self._delays, self._clock())
+        return 4 * sum(1 for seconds in recent if seconds >= LATE_SECONDS) > 3 * len(recent)
 
     def next_seconds(self) -> float:
         """How long to wait for a small response before the next node is asked as well."""

@@ -54,7 +54,7 @@ class Intake:
     def sending(self, holder: str, *, is_hindered: bool) -> None:
         """A check has found a node with a whole blob still sending.
 
-        `is_hindered`: whether the check was late, or the transfer waited for this node.
+        `is_hindered`: whether the check was late, the transfer waited for this node, or its whole crowd responds late.
         """
         now = self._clock()
         self._sending_since[holder] = self._sending_since.get(holder, now)
