@@ -81,6 +81,12 @@ def test_one_late_peer_is_not_a_busy_crowd(others: float, is_busy: bool) -> None
     assert delays.are_most_late() == is_busy
 
 
+def test_a_node_ahead_of_its_crowd_is_not_alone() -> None:
+    node = Receiver()
+    assert node.receive(40, missing_mib=12, is_in_crowd=True) is None
+    assert node.receive(missing_mib=12, blob="next") is None
+
+
 def test_a_detour_needs_the_lease_and_leaves_out_chunks_of_other_peers() -> None:
     node, view = Receiver(), FakeView(seen_from(NODES[0], NODES), whole=[HOLDER])
     detour = node.receive()

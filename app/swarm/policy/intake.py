@@ -4,6 +4,7 @@ The speed of one transfer says little: a healthy holder divides its link among a
 each other. So the measure is the node's *intake*, the bytes per second from all peers together.
 """
 
+import math
 from collections import deque
 from collections.abc import Callable, Collection
 from typing import NamedTuple
@@ -21,7 +22,7 @@ REST_SECONDS, CROWD_REST_SECONDS = 8.0, 20.0
 """The rest of the blob must take this long. The intake of a healthy crowd varies more than that of a lone node."""
 
 LASTING_SECONDS = 30.0
-"""After this time, any rest counts: an image may have many small layers."""
+"""After this time, any rest counts for a lone node: an image may have many small layers."""
 
 GAP_SECONDS = 3.0
 """A holder has stopped sending if no check has seen it do so for this time. `Watch.interval` is always shorter."""
@@ -44,6 +45,7 @@ class Intake:
     def __init__(self, clock: Callable[[], float]) -> None:
         self._clock = clock
         self._received = 0
+        self._in_crowd_until = -math.inf
         self._checks: deque[_Check] = deque()
         self._sending_since: TTLCache[str, float] = TTLCache(SENDERS_MAX, GAP_SECONDS, timer=clock)
 
@@ -67,6 +69,9 @@ class Intake:
 
         A holder that declines requests is not slow: it may be keeping to its upload limit.
         """
+        if is_in_crowd:  # A node that is ahead of its crowd seems to be alone with each new layer.
+            self._in_crowd_until = self._clock() + LASTING_SECONDS
+        is_in_crowd = self._clock() < self._in_crowd_until
         if not (holders and self._checks):
             return None
         first, last = self._checks[0], self._checks[-1]
@@ -77,5 +82,5 @@ class Intake:
             return None
         speed = (last.received - first.received) / (last.at - first.at)
         rest_seconds = CROWD_REST_SECONDS if is_in_crowd else REST_SECONDS
-        takes_long = missing_bytes >= rest_seconds * speed or seconds >= LASTING_SECONDS
+        takes_long = missing_bytes >= rest_seconds * speed or (seconds >= LASTING_SECONDS and not is_in_crowd)
         return speed if takes_long and 0 < speed < SLOW_BYTES_PER_S else None
