@@ -32,7 +32,8 @@ or may read them through the node when the container starts.
 There are four rules:
 
 1. Overlapping pulls of one name are one pull, because containerd downloads each layer once.
-2. A request for a blob names no image, so it counts for all open pulls of its repository.
+2. A request for a blob names no image, so it counts for all open pulls of its repository. Those that have been silent
+   for half a minute are left out if there are others: they are unpacking or dead, and must not be kept alive.
 3. Each byte of a layer counts once, for the first pull that ends with that layer. It comes from the node if the node
    has sent or prepared it. Otherwise it has bypassed the node if containerd stored it during the pull, and was present
    if not. Savings and bypasses are sums of these bytes.

@@ -134,10 +134,13 @@ class Progress:
         self.has_had_lease |= has_lease
         for digest in self.blobs.intersection(activity.downloads):
             self.written_at = max(self.written_at, activity.downloads[digest])
-        silent_seconds = now - max(self.active_at, self.written_at)
         seconds_max = self._silent_seconds_max(activity) if has_lease else QUIET_SECONDS
-        if self.gone_at is None and not self.requests and silent_seconds >= seconds_max:
+        if self.gone_at is None and self.silent_seconds(now) >= seconds_max:
             self.gone_at = now
+
+    def silent_seconds(self, now: float) -> float:
+        """For how long it has had neither a request nor a download."""
+        return 0.0 if self.requests else now - max(self.active_at, self.written_at)
 
     def _silent_seconds_max(self, activity: Activity) -> float:
         if self.own_blobs.isdisjoint(activity.downloads):

@@ -14,7 +14,7 @@ from cachetools import LRUCache
 from app.containerd.store.pulls import Activity, StoredImage, StoredName
 from app.content.location import BlobInRegistry, ManifestInRegistry
 from app.content.reference import split_image
-from app.pulls.progress import BLOBS_MAX, Progress, Request, longest_wait
+from app.pulls.progress import BLOBS_MAX, STALLED_SECONDS, Progress, Request, longest_wait
 from app.pulls.record import Bytes, Pull, State
 from app.pulls.supplies import LAYERS_MAX, Supplies
 
@@ -83,8 +83,9 @@ class Tracker:
         if not pulls:
             pulls = [Progress(location.registry, location.repository, reference, now, now, now, now)]
             self._open += pulls
-        request = Request(pulls, resolves)
-        for pull in pulls:
+        downloading = [one for one in pulls if one.silent_seconds(now) < STALLED_SECONDS]
+        request = Request(downloading or pulls, resolves)
+        for pull in request.pulls:
             pull.note_request(now)
             pull.requests.add(request)
             if resolves:

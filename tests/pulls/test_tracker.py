@@ -317,6 +317,28 @@ def test_stalled_layer_that_may_be_of_another_pull_ends_none(machine: Machine) -
     assert not machine.ended
 
 
+def test_later_pulls_of_its_repository_do_not_keep_a_dead_pull_running(machine: Machine) -> None:
+    leases = [machine.now]
+    machine.resolve("killed")
+    machine.download()
+    for tag in ("1", "2"):
+        machine.idle(SILENT_SECONDS_MAX / 3, leases)
+        machine.resolve(tag)
+        machine.download()
+        machine.store(tag)
+    machine.idle(SILENT_SECONDS_MAX / 3, leases)
+    assert [(one.state, one.seconds) for one in machine.ended] == [("complete", 1.5), ("complete", 1.5), ("failed", 1)]
+
+
+def test_silent_pull_goes_on_with_its_next_request(machine: Machine) -> None:
+    leases = [machine.now]
+    machine.resolve()
+    for _ in range(2):
+        machine.idle(SILENT_SECONDS_MAX - 1, leases)
+        machine.download()
+    assert (machine.pull.state, machine.pull.bytes.peer) == ("running", 100)
+
+
 def test_next_pull_resumes_an_abandoned_layer(machine: Machine) -> None:
     machine.resolve()
     machine.download(ByteRange(0, 30))
