@@ -13,6 +13,9 @@ from app.settings.values import Reserve
 
 NO_RESERVE = Reserve()
 
+CONTAINERD_RESERVE_MIN = Reserve(percent=16)
+"""The kubelet's default threshold for evicting pods, and a margin. A cache on its own disk may have no reserve."""
+
 CHUNKS_MIN = 16
 """Room that transfers have on any disk, even a full one, where root may still write. Otherwise, chunks would be evicted
 unhashed, and before other nodes have got them."""
@@ -100,6 +103,11 @@ def room_on(disk: Disk, reserve: Reserve, *, used: int) -> Room:
     """
     min_free = reserve.bytes_of(disk.capacity)
     return Room(disk, min_free, disk.free + used - min_free)
+
+
+def min_free_for_containerd(disk: Disk, cache_reserve: Reserve) -> int:
+    """The bytes to leave free on containerd's disk, when the node holds space there that the kubelet cannot free."""
+    return max(cache_reserve.bytes_of(disk.capacity), CONTAINERD_RESERVE_MIN.bytes_of(disk.capacity))
 
 
 def blocks_of(size: int) -> int:

@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from app.cache.room import MARGIN, Disk, Room
+from app.cache.room import MARGIN, Disk, Room, min_free_for_containerd
 from app.containerd.store.snapshots import Layer
 from app.content.digest import Digest
 from app.content.json_text import DigestText, parsed, validated
@@ -13,9 +13,6 @@ from app.settings.values import Reserve
 
 EXPANSION = 3
 """How many times as large as its blob a snapshot is expected to be. Manifests do not say."""
-
-RESERVE_MIN = Reserve(percent=16)
-"""The kubelet's default threshold for evicting pods, and a margin. A cache on its own disk may have no reserve."""
 
 _LAYER_TYPES = frozenset(
     {
@@ -77,7 +74,7 @@ def room_for_snapshots(disk: Disk, cache_reserve: Reserve, *, evictable: int) ->
     reached. Deleting snapshots takes longer than evicting, so they leave another margin.
     """
     cache_min_free = cache_reserve.bytes_of(disk.capacity)
-    min_free = max(cache_min_free, RESERVE_MIN.bytes_of(disk.capacity))
+    min_free = min_free_for_containerd(disk, cache_reserve)
     if disk.free_inodes < disk.inodes * min_free // (2 * disk.capacity):
         return Room(disk, min_free, -1)
     freed = evictable if cache_min_free == min_free else 0

@@ -203,10 +203,10 @@ class TestContainerdWithItsOwnDisk:
     MIN_FREE = 2 * CHUNKS * CHUNK
 
     @asynccontextmanager
-    async def new_layer(self, folder: Path) -> AsyncIterator[Layer]:
+    async def new_layer(self, folder: Path, min_free: int = MIN_FREE) -> AsyncIterator[Layer]:
         (folder / "ssd").mkdir()
         with memory_disk(folder / "ssd", 2 * self.MIN_FREE) as disk:
-            async with new_layer(folder, min_free=Reserve(size=self.MIN_FREE)) as layer:
+            async with new_layer(folder, min_free=Reserve(size=min_free)) as layer:
                 yield replace(layer, path=disk / "ingest")
 
     def take_reserve(self, layer: Layer) -> None:
@@ -233,6 +233,15 @@ class TestContainerdWithItsOwnDisk:
             await layer.delete()
             await layer.ended()
             await until(lambda: disk_of(layer.path.parent).free > self.MIN_FREE)
+
+    async def test_cache_without_a_reserve_causes_no_disk_pressure(self, tmp_path: Path) -> None:
+        async with self.new_layer(tmp_path, min_free=0) as layer:
+            await layer.pull()
+            disk = disk_of(layer.path.parent)
+            threshold = int(0.15 * disk.capacity)
+            layer.path.with_name("snapshot").write_bytes(bytes(disk.free - threshold))
+            await layer.delete()
+            await until(lambda: disk_of(layer.path.parent).free > threshold)
 
     async def test_layer_is_cached_if_its_file_could_not_stay_open(self, tmp_path: Path) -> None:
         async with self.new_layer(tmp_path) as layer:

@@ -32,7 +32,7 @@ in transit and nothing that was pulled with one. Without such *room*, containerd
 deleted file is closed when any of its chunks is evicted, because only that frees its space.
 
 If containerd has its own file system, the same rules and the same quota apply. But evicting older content frees nothing
-there. So while that file system has less than `--cache-min-free`, deleted files are closed at once, unless they are
+there. So while that file system has less than its reserve free, deleted files are closed at once, unless they are
 kept. No transit begins meanwhile, because the node would lose each discarded layer.
 
 Chunks that the disk refuses to copy are dropped. Those of kept content stay where they are, and are tried again.

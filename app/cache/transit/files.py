@@ -7,16 +7,17 @@ from contextlib import suppress
 from app.cache.hashing import hash_of, pieces_of
 from app.cache.layout import disk_of
 from app.cache.open_file import OpenFile
-from app.cache.room import room_on
+from app.cache.room import min_free_for_containerd
 from app.content.byte_range import ByteRange
 from app.settings.values import Reserve
 
 
-def is_other_disk_short(file: OpenFile, data: OpenFile, min_free: Reserve) -> bool:
-    """Whether `file` is on another file system than the cache's `data`, with less than `min_free`. Raises OSError."""
+def is_other_disk_short(file: OpenFile, data: OpenFile, cache_reserve: Reserve) -> bool:
+    """Whether `file` is on another file system than the cache's `data`, which lacks its reserve. Raises OSError."""
     if os.fstat(file.fileno()).st_dev == os.fstat(data.fileno()).st_dev:
         return False
-    return room_on(disk_of(file.fileno()), min_free, used=0).spare < 0
+    disk = disk_of(file.fileno())
+    return disk.free < min_free_for_containerd(disk, cache_reserve)
 
 
 def checksums_in(file: OpenFile, spans: Sequence[ByteRange]) -> list[bytes | None]:
