@@ -203,9 +203,9 @@ def test_pull_before_the_first_peerd_is_a_finding_and_no_bypass(fleet: Fleet) ->
 async def test_pull_dies_with_containerd_although_its_lease_stays(fleet: Fleet, place: int) -> None:
     machine = fleet.machines[place]
     containerd = machine.containerd
-    image = image_of([BASE, random_layer(f"killed-{place}", 8 << 20)], label=f"killed-{place}")
+    image = image_of([BASE, random_layer(f"killed-{place}", 32 << 20)], label=f"killed-{place}")
     name = fleet.registry.publish(image, f"killed-{place}")
-    fleet.registry.host.limit(1)
+    fleet.registry.host.limit(5)  # containerd must get a whole MiB soon, and the last one much later.
     with pulling_image(containerd.socket, name):
         async with ContainerdApi(containerd.socket, containerd.namespace) as api:
             await until(api.downloads, holds=lambda found: image.layers[1] in found)
