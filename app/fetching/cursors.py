@@ -30,6 +30,7 @@ class Cursor:
         done: it needs no chunk before this one any more.
         reach: chunks from `index` up to here are fetched for it, and pinned.
         promised: how many chunks of its read-ahead are not pinned yet.
+        needs_all: whether it cannot go on before the whole blob is verified.
     """
 
     content: Content
@@ -39,6 +40,7 @@ class Cursor:
     reach: int
     stop: int
     promised: int = 0
+    needs_all: bool = False
     pinned: set[int] = field(default_factory=set)
 
 

@@ -14,7 +14,7 @@ a client that reads here and there must not wait for the end of one.
 
 A client that downloads a whole file should get its chunks from the page cache. So prefetching stays within a *lead* of
 that client and of the file's hash. Not in a crowd, which needs pieces from all of the file, nor if a signature may
-expire meanwhile.
+expire meanwhile, nor if the client gets nothing until the whole is verified.
 
 Scattered reads own the link: after each of their misses, prefetching pauses for all files (`Pause`).
 """
@@ -292,7 +292,7 @@ class Prefetcher:
             return chunks
         together = sum(other.meta.chunks for other, its_plan in self._plans.items() if its_plan.has_lead)
         lead = lengths.lead(self._cache.memory_chunks, chunks / together)
-        return min(chunks, max(cursor.done for cursor in cursors) + lead)
+        return min(chunks, max(chunks if cursor.needs_all else cursor.done for cursor in cursors) + lead)
 
     def _unplanned(self, entry: Entry, stop: int) -> int:
         """The bit set of the missing chunks before `stop` that no run will bring."""

@@ -120,6 +120,7 @@ class Reading:
                 index = position // entry.meta.chunk_size
                 rest = ByteRange(position, wanted.stop)
                 if read.held_back is not None and index >= read.held_back:
+                    cursor.needs_all = True
                     await self._prove(read)
                 if read.is_scattered and (part := await self._part(index, rest)) is not None:
                     yield part

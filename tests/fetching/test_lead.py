@@ -23,8 +23,8 @@ LEAD = 64
 
 
 @asynccontextmanager
-async def with_little_memory(root: Path) -> AsyncIterator[RunningCore]:
-    async with running_core(root, [InRuns(FakeSource(DATA))], quota=10_000 * CHUNK) as core:
+async def with_little_memory(root: Path, upstream: FakeSource | None = None) -> AsyncIterator[RunningCore]:
+    async with running_core(root, [InRuns(upstream or FakeSource(DATA))], quota=10_000 * CHUNK) as core:
         core.cache.memory_chunks = 4 * LEAD
         yield core
 
@@ -72,6 +72,15 @@ async def test_all_is_prefetched(tmp_path: Path, monkeypatch: pytest.MonkeyPatch
             monkeypatch.setattr(core.flights.context.asker, "others", lambda _: 1)
         async with paused_client(core, replace(content, is_for_containerd=cause == "containerd"), entry):
             await until(lambda: entry.whole)
+
+
+async def test_client_that_waits_for_the_proof_is_served_in_runs(tmp_path: Path) -> None:
+    upstream = FakeSource(DATA)
+    async with with_little_memory(tmp_path, upstream) as core:
+        content, entry = core.content(DATA, digest=Digest.of(DATA))
+        core.flights.suspect(content.key)
+        assert await core.read(content, entry) == DATA
+        assert len(upstream.fetched) < entry.meta.chunks / 2
 
 
 async def test_client_stays_near_a_slow_hash(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
