@@ -1,5 +1,6 @@
 """Builds a node's part in the cluster: other nodes as its sources, and its answers to them."""
 
+import math
 import random
 import time
 from collections.abc import Mapping, Sequence
@@ -73,6 +74,7 @@ class Cluster:
             self.sources = Sources(upstream, InOrder([shared], upstream), [store], limits(self._schedule))
             return
         peers = Peers(gossip, client, self._ranking, self._bitfields, metrics=metrics, received=download.charge)
+        rates = (settings.download_limit, settings.cluster_upstream_limit)
         swarm = Swarm(
             peers,
             [shared],
@@ -82,6 +84,7 @@ class Cluster:
             rng=rng,
             metrics=metrics,
             tasks=tasks,
+            upstream_rate_max=min(rate or math.inf for rate in rates),
         )
         self._delegate = NameDelegate(swarm.roster, client, self._ranking)
         self.witnesses = NodeWitnesses(peers, swarm.roster, client)

@@ -15,7 +15,7 @@ from app.fetching.in_order import OptionalOffer
 from app.swarm.client import ChunkRequest, Peers
 from app.swarm.policy import Leases, ReplyKind
 from app.swarm.policy.cluster_view import ClusterView
-from app.swarm.policy.detours import JUDGE_SECONDS, Detour, Detours, holders_of, lease_home, lease_name
+from app.swarm.policy.detours import FASTER_TIMES, JUDGE_SECONDS, Detour, Detours, holders_of, lease_home, lease_name
 from peerd_gossip import Member
 
 log = logging.getLogger(__name__)
@@ -24,7 +24,10 @@ _FIRST_BYTE = ByteRange(0, 1)
 
 
 class Detouring:
-    """The detours of one node. Only the event loop uses it."""
+    """The detours of one node. Only the event loop uses it.
+
+    `rate_max` is what the bandwidth limits allow from upstream, in bytes per second.
+    """
 
     def __init__(
         self,
@@ -35,6 +38,7 @@ class Detouring:
         *,
         chunk_size: int,
         others: Callable[[Content], int],
+        rate_max: float,
     ) -> None:
         self._peers = peers
         self._upstream = upstream
@@ -42,6 +46,7 @@ class Detouring:
         self._tasks = tasks
         self._chunk_size = chunk_size
         self._others = others
+        self._rate_max = rate_max
         self._detours = Detours(_now, peers.intake)
 
     def offer(self, view: ClusterView, content: Content, chunk: int, want: Want) -> Offer | None:
@@ -69,7 +74,7 @@ class Detouring:
             holders = partial(holders_of, view, chunk)
             missing_bytes = content.size - want.own_chunks().bit_count() * self._chunk_size
             detour = self._detours.propose(content.location.host, name, holders, missing_bytes, is_in_crowd=is_in_crowd)
-            if detour is not None:
+            if detour is not None and self._rate_max >= FASTER_TIMES * detour.peer_speed:
                 asking = self._ask_for_lease(lease_home(view, name, chunk), content, detour)
                 self._tasks.create_task(asking, name=f"ask for the detour lease of {name}")
         return False

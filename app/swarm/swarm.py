@@ -5,6 +5,7 @@ its decisions to offers.
 """
 
 import asyncio
+import math
 import random
 import time
 from collections.abc import Callable, Collection, Container, Iterable, Iterator, Sequence
@@ -63,6 +64,7 @@ class Swarm:
         rng: random.Random,
         metrics: Metrics,
         tasks: Tasks,
+        upstream_rate_max: float = math.inf,
     ) -> None:
         self._peers = peers
         self._local = local
@@ -70,7 +72,9 @@ class Swarm:
         self._leases = leases
         self._chunk_size = chunk_size
         self._rng = rng
-        self._detouring = Detouring(peers, upstream, leases, tasks, chunk_size=chunk_size, others=self.others)
+        self._detouring = Detouring(
+            peers, upstream, leases, tasks, chunk_size=chunk_size, others=self.others, rate_max=upstream_rate_max
+        )
         self._discovery_duration = metrics.discovery_duration.labels(peers.gossip.me.name)
         self._roster: Roster | None = None
         self._roster_until = 0.0

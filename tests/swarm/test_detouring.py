@@ -12,8 +12,10 @@ import pytest
 from app.cache.hashing import checksum_of
 from app.concurrency.tasks import Tasks
 from app.content.byte_range import ByteRange
+from app.content.location import Location
 from app.content.source import Content, Offer, Sink, SourceKind
 from app.errors import ContentChanged, RangesUnsupported, TooManyConnections, UpstreamDown
+from app.fetching.limit import Booking, Limit, Limits
 from app.observability.metrics import Metrics
 from app.swarm import detouring
 from app.swarm.client import ChunkRequest, Peers
@@ -21,7 +23,7 @@ from app.swarm.client.peer_client import Lane
 from app.swarm.policy import Bitfields, Delays, Leases, Ranking, Reply, intake
 from app.swarm.policy.detours import lease_name
 from app.swarm.swarm import Swarm
-from tests.content.core import RunningCore, running_core
+from tests.content.core import UPSTREAM, RunningCore, no_limits, running_core
 from tests.swarm.members import Gossip, members
 
 pytestmark = pytest.mark.system
@@ -80,6 +82,16 @@ class Upstream:
             self.holder.has_recovered = True
 
 
+class Bookings:
+    """Grants all time within a limit at once, and adds it up."""
+
+    seconds = 0.0
+
+    async def book(self, seconds: float, *, is_urgent: bool) -> Booking:
+        self.seconds += seconds
+        return Booking(0.0, is_granted=True)
+
+
 @pytest.fixture(autouse=True)
 def _impatient(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(intake, "MEASURE_SECONDS", 0.2)
@@ -87,13 +99,26 @@ def _impatient(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @asynccontextmanager
-async def after_read(folder: Path, upstream: Upstream, leases: Leases) -> AsyncIterator[RunningCore]:
+async def after_read(
+    folder: Path, upstream: Upstream, leases: Leases, limits: Limits | None = None, location: Location | None = UPSTREAM
+) -> AsyncIterator[RunningCore]:
     rng, metrics = random.Random(1), Metrics("node-0")
     peers = Peers(Gossip(members(2)), upstream.holder, Ranking(time.monotonic, rng), Bitfields(rng), metrics=metrics)
     async with Tasks() as tasks:
-        swarm = Swarm(peers, [], upstream, leases, chunk_size=CHUNK, rng=rng, metrics=metrics, tasks=tasks)
-        async with running_core(folder, swarm, chunk_size=CHUNK) as core:
-            await core.cached(DATA)
+        limits = limits or no_limits(tasks)
+        swarm = Swarm(
+            peers,
+            [],
+            upstream,
+            leases,
+            chunk_size=CHUNK,
+            rng=rng,
+            metrics=metrics,
+            tasks=tasks,
+            upstream_rate_max=limits.rate,
+        )
+        async with running_core(folder, swarm, chunk_size=CHUNK, limits=limits) as core:
+            await core.cached(DATA, location=location)
             assert not peers.ranking.failing(), "slow is not dead"
             yield core
             await core.assert_nothing_is_left_behind()
@@ -114,6 +139,34 @@ async def test_the_holder_is_used_if_upstream_fails(
     upstream = Upstream(error)
     async with after_read(tmp_path, upstream, Leases()):
         assert upstream.asked == 1
+
+
+async def test_a_detour_keeps_to_both_limits(tmp_path: Path) -> None:
+    rate, bookings = len(DATA), [Bookings(), Bookings()]
+    async with Tasks() as tasks:
+        limits = Limits(*(Limit(rate, one, tasks) for one in bookings))
+        async with after_read(tmp_path, Upstream(), Leases(), limits) as core:
+            assert core.counts.received[SourceKind.UPSTREAM] == len(DATA)
+    assert all(round(one.seconds * rate) >= len(DATA) for one in bookings)
+
+
+@pytest.mark.parametrize("cause", ["a low limit", "no pull-through"])
+async def test_no_lease_is_taken_in_vain(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, cause: str) -> None:
+    upstream, leases = Upstream(), Leases()
+    check = detouring.Detouring.check
+
+    def recover_after_check(*arguments) -> bool:
+        upstream.holder.has_recovered = True
+        return check(*arguments)
+
+    monkeypatch.setattr(detouring.Detouring, "check", recover_after_check)
+    monkeypatch.setattr(intake.Intake, "slow_speed", lambda *_, **__: CHUNK)
+    rate, location = (2 * CHUNK, UPSTREAM) if cause == "a low limit" else (None, None)
+    async with Tasks() as tasks:
+        limits = Limits(Limit(None, Bookings(), tasks), Limit(rate, Bookings(), tasks))
+        async with after_read(tmp_path, upstream, leases, limits, location):
+            assert leases.lease_holder(lease_name("url:test"), 0) is None
+            assert upstream.asked == 0
 
 
 async def test_upstream_is_not_asked_if_another_node_has_the_lease(tmp_path: Path) -> None:
