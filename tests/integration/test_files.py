@@ -5,6 +5,7 @@ import contextlib
 import gzip
 import http.client
 import json
+import threading
 from contextlib import ExitStack
 from pathlib import Path
 from urllib.parse import quote
@@ -12,6 +13,7 @@ from urllib.parse import quote
 import pytest
 
 from app.fetching.flights import READ_AHEAD_CHUNKS
+from app.fetching.lengths import SMALL_CHUNKS
 from app.fetching.uncached import UNCACHED_MAX
 from tests.support import made
 from tests.support.nodes import Node, running_alone
@@ -432,36 +434,40 @@ def ended(node: Node) -> bool:
 
 @pytest.mark.parametrize("when", ["between two clients", "within one body"])
 def test_two_versions_are_never_mixed(node: Node, origin: Origin, when: str) -> None:
-    versions = [made.content(f"version {number} {when}", 6 * MIB) for number in range(2)]
-    current = [0]
+    size = (SMALL_CHUNKS + 1) * MIB  # It takes several requests.
+    versions = [made.content(f"version {number} {when}", size) for number in range(2)]
+    changed = threading.Event()
 
     async def script(asked: Asked, wire: Wire) -> None:
-        if when == "within one body" and asked.headers.get("range", "").startswith("bytes=3"):
-            current[0] = 1
+        if when == "within one body" and not asked.headers.get("range", "bytes=0-").startswith("bytes=0-"):
+            await asyncio.to_thread(changed.wait, 30)
+        current = int(changed.is_set())
         # RFC 9110, section 13.1.5: if the requested version no longer exists, send the complete new version instead of
         # a range.
-        tag = f'"{current[0]}"'
+        tag = f'"{current}"'
         if asked.headers.get("if-range", tag) != tag:
-            await wire.send(response(200, versions[current[0]], ETag=tag))
+            await wire.send(response(200, versions[current], ETag=tag))
         else:
-            await wire.send(part(versions[current[0]], asked, ETag=tag))
+            await wire.send(part(versions[current], asked, ETag=tag))
 
     url = origin.at(f"/changing/{when.replace(' ', '-')}", script)
-    first = node.ask(f"/blobs/{url}")
     if when == "between two clients":
-        assert first.body == versions[0]
-        current[0] = 1
-    elif first.status == 200:
-        assert any(version.startswith(first.body) for version in versions)
+        assert node.ask(f"/blobs/{url}").body == versions[0]
+        changed.set()
     else:
-        assert first.status == 503, "the file changed before the first byte was sent"
+        with node.connect() as client:
+            assert client.begin(f"/blobs/{url}").status == 200
+            changed.set()
+            body, _ = client.read(size)
+        assert len(body) < size, "the response is aborted"
+        assert versions[0].startswith(body)
     for asked_at in (0, 3 * MIB, 5 * MIB):
         reply = ask_range(node, url, asked_at, asked_at + 99)
         if reply.status == 206:
             version = versions[int(reply.headers["etag"].strip('"'))]
             assert reply.body == version[asked_at : asked_at + 100]
         else:
-            assert reply.status == 503
+            assert reply.status == (412 if when == "within one body" else 503)
     last = node.ask(f"/blobs/{url}")
     assert last.correct
     assert last.body in versions
