@@ -114,6 +114,11 @@ class Open:
     decisions: Sequence[Callable[[], Verdict]] = field(default=(), compare=False)
 
     @property
+    def may_widen(self) -> bool:
+        """Whether the next check should try the other clients again."""
+        return self.checks <= 1
+
+    @property
     def has_lapsed(self) -> bool:
         """Whether a refusal has arrived since that shuts this audience out."""
         return any(isinstance(decide(), Denied) for decide in self.decisions)

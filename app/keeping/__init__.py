@@ -17,7 +17,7 @@ There are four things:
 and four rules:
 
 1. There is no leader. Each node computes its own goals from its list and the others' facts, every second.
-2. A version is given up only when the next one is complete. The exception is lack of room: see below.
+2. A version is given up only when the next one is complete, with its grants. The exception is lack of room: see below.
 3. The last copy of listed content is never given up, unless upstream has just *shown* all of it: asked past all caches,
    it has the current version and each of its parts. Gossip may be outdated, so a holder that relies on another one
    first asks whether that has the same version and platform, and will stay.

@@ -7,7 +7,7 @@ from dataclasses import replace
 from functools import partial
 
 from app.consent.copies import Closed, Open
-from app.errors import ContentError, NotCached
+from app.errors import ContentError, NotCached, UpstreamUnavailable
 from app.keeping.formats import Holding
 from app.keeping.goal import Goal, Progress
 from app.keeping.kinds import KeptContent, Tools, content_of
@@ -94,7 +94,7 @@ class Fetcher:
             return
         copy = await content.as_copy(held, progress.answer)
         last = progress.access
-        if isinstance(last, Open) and last.copy == copy and last.checks > 1 and not last.has_lapsed:
+        if isinstance(last, Open) and last.copy == copy and not (last.may_widen or last.has_lapsed):
             progress.access = replace(last, checks=last.checks - 1)
             return
         progress.access, records = await self._tools.copies.secure(copy, held.records, partial(content.pull, held))
@@ -118,8 +118,24 @@ class Fetcher:
                 job.check()
                 if not job.has_all_names:
                     raise NotCached("the hub's responses did not stay in the cache; free space, or select fewer files")
-                self._holdings.put(content.goal.id, self._holding_of(content, answer, job))
+                holding = await self._as_successor(content, self._holding_of(content, answer, job), answer)
+                self._holdings.put(content.goal.id, holding)
                 progress.access = None
+
+    async def _as_successor(self, content: KeptContent, new: Holding, answer: Answer) -> Holding:
+        """A new version with the grants that it needs to replace the old one. Raises UpstreamUnavailable.
+
+        If an outage begins before all clients have theirs, the download counts as interrupted. But a host that fails
+        only some clients must not stop a tag from being followed.
+        """
+        old = self._holdings.whole(content.goal.id)
+        if old is None or old.version == new.version or not isinstance(answer, Named):
+            return new
+        copy = await content.as_copy(new, answer)
+        access, records = await self._tools.copies.secure(copy, new.records, partial(content.pull, new))
+        if (isinstance(access, Closed) or access.may_widen) and await content.is_at_upstream() is None:
+            raise UpstreamUnavailable("upstream has stopped answering before the new version was ready for all clients")
+        return replace(new, records=records)
 
     async def _parts(self, content: KeptContent, answer: Answer, via: Via) -> dict[str, int]:
         plan = await content.job(answer.version, via)

@@ -4,7 +4,7 @@ from typing import Any
 
 from tests.search.histories.machine import EACH_POOL
 from tests.search.histories.steps import ALL, HOLDER, WORKERS, History, Step
-from tests.search.histories.upstream import HANGS, LOGINS_FAIL, OUTAGES, PAGE
+from tests.search.histories.upstream import AFTER, HANGS, LOGINS_FAIL, OUTAGES, PAGE
 from tests.search.histories.versions import FILE, IMAGES, INDEXES, MODEL, repository_of
 
 OPEN, CLOSED, OTHER = IMAGES
@@ -78,6 +78,9 @@ EXAMPLES = {
         _step("damage", ALL, "consent", OPEN, then=6),
         _step("pin", OPEN, then=8),
         pools="xy",
+    ),
+    "outage-begins-just-after-a-download": _history(
+        _listed(OPEN, "x"), _step("push_and_fail", OPEN, AFTER), pools="xy"
     ),
     "registry-hangs-just-after-a-404": _history(
         _listed(OPEN, "x"), _step("delete", OPEN), _step("look_up", "b", OPEN), pools="xy", tried_in=(HANGS,)

@@ -21,6 +21,11 @@ def _fault(rule: int, needs: set[str], *changes: tuple[str, str, str]) -> Fault:
 
 
 FAULTS = {
+    "bytes-alone-replace-a-version": _fault(
+        4,
+        {"push_and_fail after"},
+        ("keeping/fetcher.py", "if old is None or old.version == new.version or", "if True or"),
+    ),
     "pause-hides-silence": _fault(
         4,
         {"list open/app:1", "outage 429", "tried in: hangs"},
@@ -197,6 +202,7 @@ FAULTS = {
 }
 
 FOUND_BY = {
+    "bytes-alone-replace-a-version": "outage-begins-just-after-a-download",
     "pause-hides-silence": "registry-hangs-in-the-pause-after-a-429",
     "refused-tag-is-ignored": "only-the-tag-is-refused",
     "refusal-outlasts-its-cause": "file-is-public-again",

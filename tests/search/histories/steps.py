@@ -6,7 +6,7 @@ from dataclasses import dataclass, replace
 from itertools import accumulate, combinations
 
 from tests.search.histories.machine import CACHE_KIB, EACH_POOL
-from tests.search.histories.upstream import LOGINS_FAIL, OUTAGES, REFUSES, ROBOT, TOKEN
+from tests.search.histories.upstream import AFTER, DURING, LOGINS_FAIL, OUTAGES, REFUSES, ROBOT, TOKEN
 from tests.search.histories.versions import FILE, IMAGES, INDEXES, MODEL, PRIVATE, PUBLIC, TAGS, repository_of
 
 ALL, HOLDER, WORKERS = "all", "holder", "workers"
@@ -159,7 +159,7 @@ class _Choices:
             (0, 1, [Step("purge", (node, tag))]),
             (1, 1, [Step("suspend")]),
             (1, 3, [Step("try_ready")]),  # Unlike the tries in copies of the world, its outage has consequences.
-            (0, 3, [Step("push_and_fail", (tag,)), Step("try_ready"), back_up]),
+            (0, 3, [Step("push_and_fail", (tag, one((DURING, AFTER)))), Step("try_ready"), back_up]),
             (0, 2, [Step("push", (tag,), 1.5), Step("look_up", (node, tag), 0.05), outage, Step("try_ready"), back_up]),
             (1, 3, [Step("lose", (tag, one(("manifests", "blobs")))), fill, Step("free", (ALL,))]),
             (1, 3, [Step("renew_password", (), 5)]),

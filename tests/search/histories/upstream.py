@@ -36,6 +36,9 @@ PAGE, PAGE_BYTES = "page", b"<html>Maintenance</html>"
 REFUSES, DROPS, HANGS = "refuses connections", "drops packets", "hangs"
 OUTAGES = (REFUSES, DROPS, "502", "429", PAGE, HANGS)
 
+DURING, AFTER, _NEXT = "during", "after", "next"
+"""The values of `Upstream.fails`."""
+
 PAUSE_SECONDS_MAX = 4.0
 """How long a node sends no request after a 429."""
 
@@ -116,7 +119,7 @@ class Upstream:
             the robot paused after a 429, or the page was the hub's and `is_model_held` was false.
         lost: the parts that a cleanup has deleted.
         password: the number of the robot's newest one. The one before is valid too.
-        fails_in_download: whether an outage begins with the next download of a blob or file.
+        fails: an outage begins DURING the next download of a blob or file, or with the first other request AFTER it.
     """
 
     def __init__(
@@ -141,7 +144,7 @@ class Upstream:
         self.outage_ends: list[float] = []
         self.unjudged_pages: set[tuple[str, str | None]] = set()
         self._robot_paused_until = -math.inf
-        self.fails_in_download = False
+        self.fails: str | None = None
         self.answers: list[Answered] = []
         self._answers_to: dict[tuple[str | None, str], list[Answered]] = {}
         self._tokens = 0
@@ -193,9 +196,7 @@ class Upstream:
     ) -> Reply:
         """The response to a node, or to a client that asks directly. A path alone is one of the registry."""
         path = urlsplit(url).path
-        if is_download and self.fails_in_download and not ("/manifests/" in path or path.startswith("/api/")):
-            self.fails_in_download, self.outage = False, "502"
-            self.outage_at = time.monotonic()
+        self._fail_if_due(is_of_bytes=is_download and not ("/manifests/" in path or path.startswith("/api/")))
         if self.is_down:
             return self._failure(url, node, self._login(authorization)[0])
         needs_token = self.has_tokens and node is not None and path.startswith("/v2/")
@@ -224,6 +225,13 @@ class Upstream:
             )
             self._note(said)
         return reply
+
+    def _fail_if_due(self, *, is_of_bytes: bool) -> None:
+        if is_of_bytes and self.fails == AFTER:
+            self.fails = _NEXT
+        elif self.fails == (DURING if is_of_bytes else _NEXT):
+            self.fails, self.outage = None, "502"
+            self.outage_at = time.monotonic()
 
     def _note(self, said: Answered) -> None:
         self.answers.append(said)

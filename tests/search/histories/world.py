@@ -37,6 +37,7 @@ from tests.search.histories.surroundings import (
     spread,
 )
 from tests.search.histories.upstream import (
+    DURING,
     REFUSES,
     Upstream,
 )
@@ -250,14 +251,16 @@ class World:
     async def delete(self, tag: str) -> None:
         self.upstream.delete(tag)
 
-    async def push_and_fail(self, tag: str) -> None:
-        """An outage begins when a node has read the name of the new version, and downloads its first bytes."""
+    async def push_and_fail(self, tag: str, when: str = DURING) -> None:
+        """An outage begins during or just after a node's download of the new version."""
         ready = self.kept.safely_ready(tag)
+        for_pods = self.ready.for_pods(tag)
         self.upstream.push(tag)
         self._check()
-        self.upstream.fails_in_download = True
+        self.upstream.fails = when
         await asyncio.sleep(FAILING_SECONDS)
         self.kept.check_still_kept(ready)
+        self.ready.check_still_for_pods(tag, for_pods)
 
     async def lose(self, tag: str, what: str) -> None:
         """A cleanup deletes the untagged "manifests" of an image, or its "blobs", and leaves the tag."""
@@ -302,7 +305,7 @@ class World:
         if kind is None and self.upstream.outage is not None:
             self.upstream.outage_ends.append(time.monotonic())
         self.upstream.outage = kind
-        self.upstream.fails_in_download = False
+        self.upstream.fails = None
 
     # The list
 

@@ -49,6 +49,10 @@ def _as_listed(machine: Machine, version: Version) -> tuple[Machine, Version, st
     return machine, version, machine.pinned.get(version.tag)
 
 
+def _excludes_pods(reports: list[Any]) -> bool:
+    return any("pod listener" in (one.why or "") for one in reports)
+
+
 class Ready:
     def __init__(self, world: Any) -> None:
         self._world, self._upstream, self._machines = world, world.upstream, world.machines.values()
@@ -178,8 +182,7 @@ class Ready:
         promises = [promise]
         if not is_image(promise.version.tag):  # containerd sends a secret only after a challenge.
             promises.append(replace(promise, users=(STRANGER,)))
-        has_remark = any("pod listener" in (one.why or "") for one in reports)
-        if not (has_remark and self._may_have_failed_a_pod(promise.version)):
+        if not (_excludes_pods(reports) and self._may_have_failed_a_pod(promise.version)):
             promises.append(replace(promise, is_at_pod_listener=True))
         return promises
 
@@ -188,6 +191,19 @@ class Ready:
         upstream = self._upstream
         has_changed = upstream.pushed[version.tag] != [version] or not upstream.has(version)
         return has_changed or version.repository in upstream.once_private or upstream.outage_at > -math.inf
+
+    def for_pods(self, tag: str) -> dict[Machine, bool]:
+        """For the nodes that call a public tag ready, and have room for two versions: whether also for pods."""
+        if repository_of(tag) in self._upstream.once_private:
+            return {}
+        roomy = (one for one in self._machines if not (one.is_cramped or one.is_short_of_room))
+        copies = ((one, version) for one in roomy for version in one.ready() if version.tag == tag)
+        return {one: not _excludes_pods(self._reports(one, version)) for one, version in copies}
+
+    def check_still_for_pods(self, tag: str, before: dict[Machine, bool]) -> None:
+        """An outage must not leave pods with less than they had."""
+        if before and all(before.values()) and any(self.for_pods(tag).get(one) is False for one in before):
+            raise Violation(4, f"a version of {tag} that pods cannot get has replaced one that they could")
 
     def _reports(self, machine: Machine, version: Version) -> list[Any]:
         """Those on which the clients of a node rely."""
