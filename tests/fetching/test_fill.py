@@ -4,6 +4,7 @@ import asyncio
 import os
 import random
 import threading
+from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, cast
 
@@ -188,8 +189,9 @@ async def test_slow_bytes_are_released_after_a_time(fill: Fill) -> None:
     assert fill.slice(0, 4000).read() == DATA[:4000]
 
 
-async def test_failed_chunk_keeps_only_the_space_of_received_bytes(fill: Fill) -> None:
+async def test_failed_chunk_keeps_only_the_space_of_received_bytes(fill: Fill, tmp_path: Path) -> None:
     """Otherwise an upstream that sends one byte of each chunk would fill the disk without the cache counting it."""
+    fill.where = OpenFile(os.open(tmp_path / "data", os.O_RDWR | os.O_CREAT)), 0
     open_sink(fill).write(DATA[:5000])
     reserved = os.fstat(fill.where[0].fileno()).st_blocks * 512
     fill.fail(SourceUnavailable("gone"))
