@@ -127,7 +127,7 @@ FAULTS = {
     "old-version-does-not-return": _fault(
         3,
         {"list", "small caches", "push_and_fail"},
-        ("keeping/fetcher.py", " and await content.is_at_upstream()", ""),
+        ("keeping/fetcher.py", " and await content.is_at_upstream() else", " else"),
         ("keeping/holdings.py", "for one, held in replaced.items():", "for one, held in ():"),
     ),
     "first-manifest-stands-for-all": _fault(
