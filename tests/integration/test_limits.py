@@ -1,4 +1,4 @@
-"""Rates of real nodes. The limits are so low that a busy machine can keep up with them."""
+"""Rates of real nodes. tests/fetching/test_limit.py has the exact ones, on a virtual clock."""
 
 import time
 from collections.abc import Sequence
@@ -18,6 +18,9 @@ pytestmark = pytest.mark.system
 RATE = 1 << 20
 SIZE = 12 * RATE
 LIMIT = str(RATE)
+RATE_MIN, RATE_MAX = 0.55 * RATE, 1.1 * RATE
+"""A busy machine lowers the rate. A limit that counted bytes twice, or gave shares to idle nodes, would halve it."""
+
 CHUNKS = ("--chunk-size", "256KiB")
 
 
@@ -44,7 +47,7 @@ def test_download_limit_covers_peers_and_upstream(tmp_path: Path, blob_store: Bl
         peer.ask(at_peer[0])
         wait_until_agreed([peer, node])
         seconds = seconds_to_read([(node, *at_peer), (node, *at_upstream)])
-        assert SIZE / seconds == pytest.approx(RATE, rel=0.1)
+        assert RATE_MIN < SIZE / seconds < RATE_MAX
         assert received([node], "peer") == received([node], "upstream") == SIZE // 2
         assert node.metric("peerd_limit_wait_seconds_total", limit="download") > 6
 
@@ -54,7 +57,7 @@ def test_cluster_shares_its_upstream_limit(tmp_path: Path, blob_store: BlobStore
     files = [stored(blob_store, f"{number}-of-{fetching}", SIZE // fetching) for number in range(fetching)]
     with running_nodes(tmp_path, 3, *CHUNKS, "--cluster-upstream-limit", LIMIT) as nodes:
         seconds = seconds_to_read([(node, *file) for node, file in zip(nodes, files, strict=False)])
-        assert received(nodes, "upstream") / seconds == pytest.approx(RATE, rel=0.1)
+        assert RATE_MIN < received(nodes, "upstream") / seconds < RATE_MAX
 
 
 @pytest.mark.parametrize("validator", [b'ETag: "1"\r\n', b""], ids=["no ranges", "not cacheable"])
@@ -65,7 +68,7 @@ def test_file_in_one_response_is_limited(tmp_path: Path, origin: Origin, validat
         always(b"HTTP/1.1 200 OK\r\nContent-Length: %d\r\n%b\r\n" % (SIZE, validator) + data),
     )
     with running_alone(tmp_path, *CHUNKS, "--download-limit", LIMIT, "--cluster-upstream-limit", LIMIT) as node:
-        assert SIZE / seconds_to_read([(node, f"/blobs/{url}", data)]) == pytest.approx(RATE, rel=0.1)
+        assert RATE_MIN < SIZE / seconds_to_read([(node, f"/blobs/{url}", data)]) < RATE_MAX
 
 
 def test_long_wait_is_no_failure(tmp_path: Path, registry: Registry) -> None:
