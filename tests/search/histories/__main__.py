@@ -15,7 +15,7 @@ from collections import Counter, deque
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, nullcontext
 from functools import partial
-from itertools import islice
+from itertools import chain, islice
 from multiprocessing.pool import AsyncResult, Pool
 from pathlib import Path
 from typing import Any
@@ -25,8 +25,8 @@ from tests.search.histories.faults import FAULTS, FOUND_BY, put_back
 from tests.search.histories.loop import replace_clocks
 from tests.search.histories.rules.limits import Limit
 
-LONG_RUN = 2000
-"""So many histories have each kind of content, outage and client together."""
+LONG_RUN, FURTHER_SEEDS_MAX = 2000, 5000
+"""A run of this length must have each kind of content, outage and client together, and may go on until it has."""
 
 PROGRESS_EVERY = 50
 
@@ -138,7 +138,7 @@ def main() -> int:
     replace_clocks()
     if arguments.fault:
         put_back(FAULTS[arguments.fault].changes)
-    from tests.search.histories.combinations import missing_in
+    from tests.search.histories.combinations import missing_in, seeds_for_missing
     from tests.search.histories.steps import seeds_with
     from tests.search.histories.surroundings import replaced_surroundings
 
@@ -154,7 +154,10 @@ def main() -> int:
         multiprocessing.get_context("fork").Pool(arguments.jobs) as pool,
     ):
         needs = FAULTS[arguments.fault].needs if arguments.fault else set()
-        seeds = arguments.example or seeds_with(needs, range(arguments.seed, arguments.seed + arguments.count))
+        stop = arguments.seed + arguments.count
+        seeds = arguments.example or seeds_with(needs, range(arguments.seed, stop))
+        if arguments.count >= LONG_RUN and not (arguments.example or arguments.fault):
+            seeds = chain(seeds, seeds_for_missing(times, range(stop, stop + FURTHER_SEEDS_MAX)))
         seeds = islice(seeds, FAULT_TRIES_MAX if arguments.fault else None)
         play = partial(outcome, Path(folder), shrinks=not arguments.no_shrinking, logs=arguments.log)
         for report, counts in in_order(pool, play, seeds, ahead=8 * arguments.jobs):

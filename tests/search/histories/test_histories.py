@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.search.histories.combinations import WITH_SECRET, combination, missing_in, seeds_for_missing
 from tests.search.histories.examples import EXAMPLES
 from tests.search.histories.faults import FAULTS, FOUND_BY
 from tests.search.histories.rules.limits import Limit
@@ -51,6 +52,15 @@ def test_exception_is_in_the_manual(limit: Limit) -> None:
     page = (ROOT / "docs" / limit.page).read_text()
     plain = re.sub(r"\[([^]]*)\]\([^)]*\)", r"\1", page).replace("**", "")
     assert limit.words in " ".join(plain.split())
+
+
+def test_long_run_goes_on_until_it_has_each_combination() -> None:
+    rare = combination("index", "page", WITH_SECRET)
+    served = set(missing_in(())) - {rare}
+    seeds = seeds_for_missing(served, range(1000))
+    assert [generated(next(seeds)).tried_in for _ in range(3)] == [("page",)] * 3
+    served.add(rare)
+    assert list(seeds) == []
 
 
 def test_history_shrinks_to_the_steps_that_matter() -> None:
