@@ -127,6 +127,10 @@ class _Plan:
         """Whether it stays near its client. containerd's layers have the window instead."""
         return self.whole and not (self.content.may_expire or self.content.is_for_containerd)
 
+    def shares_lead_with(self, other: "_Plan") -> bool:
+        """Background work takes nothing from a client's lead, because it gives way to that client."""
+        return other.has_lead and (self.content.is_background or not other.content.is_background)
+
 
 class Prefetcher:
     """Runs a limited number of fetches in the background. `on_end` is called when those of a file have ended."""
@@ -290,7 +294,7 @@ class Prefetcher:
         cursors = self._flights.cursors.of(entry)
         if not (plan.has_lead and cursors) or self._asker.others(plan.content):
             return chunks
-        together = sum(other.meta.chunks for other, its_plan in self._plans.items() if its_plan.has_lead)
+        together = sum(other.meta.chunks for other, its_plan in self._plans.items() if plan.shares_lead_with(its_plan))
         lead = lengths.lead(self._cache.memory_chunks, chunks / together)
         return min(chunks, max(chunks if cursor.needs_all else cursor.done for cursor in cursors) + lead)
 

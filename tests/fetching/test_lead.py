@@ -55,6 +55,17 @@ async def test_clients_share_the_lead(tmp_path: Path) -> None:
         await core.assert_nothing_is_left_behind()
 
 
+@pytest.mark.parametrize("is_background", [True, False], ids=["background first", "client first"])
+async def test_background_work_takes_nothing_from_a_clients_lead(tmp_path: Path, is_background: bool) -> None:
+    async with with_little_memory(tmp_path) as core:
+        content, first = core.content(DATA, name="first")
+        other, second = core.content(DATA, name="second")
+        async with paused_client(core, replace(content, is_background=is_background), first):
+            await assert_pauses_at(core, first, LEAD)
+            async with paused_client(core, replace(other, is_background=not is_background), second):
+                await assert_pauses_at(core, second, LEAD if is_background else LEAD // 2)
+
+
 async def test_paused_client_does_not_hold_up_another(tmp_path: Path) -> None:
     async with with_little_memory(tmp_path) as core:
         content, entry = core.content(DATA)
