@@ -1,6 +1,6 @@
 """Ends this node's outdated refusal of a listed file or model that is public again.
 
-Only upstream's answer to this node can end it, because another node may get more. Until then, this node would deny the
+Only a successful request at this node ends it, so the node makes one as a client would. Until then, it would deny the
 content in an outage, and so would the nodes that ask it. So it says that in gossip, and no holder calls its copy ready.
 """
 

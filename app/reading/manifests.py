@@ -116,9 +116,10 @@ class Manifests:
         return await self._resolver.last_known(_name(location), usable, is_here=is_here)
 
     async def last_whole(self, location: ManifestInRegistry, is_here: Usable) -> Resolution | None:
-        """The newest version of a tag that `is_here`, or that nodes have completely; or else the `last_known` one.
+        """The newest version of a tag that `is_here`, or that nodes have completely.
 
         A version that is kept as `tag@digest` counts as the oldest, because the tag may have moved before it was kept.
+        If no version is complete, the result is such a kept one, or else the `last_known` one.
         """
         name = _name(location)
         seen = []
