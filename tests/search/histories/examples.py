@@ -436,6 +436,13 @@ EXAMPLES = {
     "list-is-empty-for-a-moment": _history(
         _listed(OPEN), _step("delete", OPEN, then=5), _step("empty_list", ALL, then=5)
     ),
+    "nodes-restart-with-a-typo-in-the-list": _history(
+        _listed(OPEN),
+        _step("delete", OPEN, then=5),
+        _step("typo", ALL, then=5),
+        _step("stop", ALL),
+        _step("start", ALL, then=9),
+    ),
     "token-is-refused-at-another-endpoint": _history(
         _step("make_private", repository_of(MODEL)),
         _step("pull", "c", "alice", MODEL, then=2),

@@ -222,6 +222,7 @@ FOUND_BY = {
     "kept-names-are-trimmed": "other-names-fill-the-tables",
     "edit-is-a-removal": "entry-gets-its-digest",
     "empty-file-is-a-list": "list-is-empty-for-a-moment",
+    "typo-voids-the-list": "nodes-restart-with-a-typo-in-the-list",
     "refusal-covers-one-url": "token-is-refused-at-another-endpoint",
     "closing-needs-a-record": "file-is-closed-on-a-full-disk",
     "manifest-needs-the-disk": "pod-starts-on-a-full-disk",
