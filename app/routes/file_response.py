@@ -125,7 +125,8 @@ async def _answer_version(
             head.headers["Content-Length"] = str(stat.size)
         return head
     requested = _requested(found, headers, asked)
-    if requested is not None and requested[0].first and not _names_a_version(request, asked):
+    is_unconditional = not _names_a_version(request, asked)
+    if requested and is_unconditional and node.resumes.is_guarded(request.client, found.content, requested[0]):
         if node.resumes.must_refuse(request.client, found.content):
             return problem(412, "the file has changed since this download began; download it again from the start")
         has_other = node.resumes.must_send_all(request.client, found.content)

@@ -41,8 +41,9 @@ def test_new_version_is_served_after_one_aborted_response(nodes: list[Node], ori
     for node in nodes:
         reply = node.ask(target)
         assert (node.name, reply.correct, reply.body == versions[1]) == (node.name, True, True)
-    for range_ in ("bytes=100-199", "bytes=100-"):
+    for range_ in (f"bytes={len(first.body)}-{4 * MIB - 1}", "bytes=100-"):
         assert nodes[0].ask(target, headers={"Range": range_}).status == 412, "that may have been another client"
+    assert nodes[0].ask(target, headers={"Range": "bytes=100-199"}).body == versions[1][100:200], "a random read"
 
 
 @pytest.mark.parametrize("is_cached", [False, True])
@@ -56,6 +57,8 @@ def test_client_that_left_gets_no_rest_of_another_version(nodes: list[Node], ori
     origin.at(path, file(b"another version", ETag='"new"'))
     resuming = {"Range": "bytes=5-", "Cache-Control": "no-cache"}
     wait_until(lambda: node.ask(target, headers=resuming).status == 412, "the refusal")
+    for range_, part in ("bytes=2-6", b"other"), ("bytes=8-14", b"version"):
+        assert node.ask(target, headers=resuming | {"Range": range_}).body == part, "a random read"
 
 
 def test_file_with_new_etag_in_each_response_is_served(nodes: list[Node], origin: Origin) -> None:

@@ -70,8 +70,9 @@ def test_conditions_apply_to_the_version_that_is_sent(origin: Origin, node: Loca
     assert node.ask(target, headers={"Range": "bytes=5-", "If-Match": reply.headers["etag"]}).status == 412
 
 
-@pytest.mark.parametrize("range_", ["bytes=5-", "bytes=5-9"])
-@pytest.mark.parametrize("cache_control", ["no-store", "no-cache"])
+@pytest.mark.parametrize(
+    ("cache_control", "range_"), [("no-store", "bytes=5-"), ("no-store", "bytes=5-9"), ("no-cache", "bytes=5-")]
+)
 def test_server_without_ranges_is_not_resumed_with_another_version(
     origin: Origin, node: LocalNode, path: str, cache_control: str, range_: str
 ) -> None:
@@ -80,6 +81,15 @@ def test_server_without_ranges_is_not_resumed_with_another_version(
     assert body(node, url, {"Range": "bytes=5-9"}) == 206
     origin.at(path, new)
     assert [body(node, url, headers) for headers in ({"Range": range_}, {}, {"Range": range_})] == [version(2)] * 3
+
+
+def test_random_read_of_a_new_version_gets_its_range(origin: Origin, node: LocalNode, path: str) -> None:
+    old, new = (always(response(200, version(one), ETag=f'"{one}"', Cache_Control="no-cache")) for one in (1, 2))
+    url = origin.at(path, old)
+    assert body(node, url) == version(1)
+    assert body(node, origin.at(path, new)) == version(2)
+    reply = node.ask(f"/blobs/{url}", headers={"Range": "bytes=5-9"})
+    assert (reply.status, reply.body) == (206, version(2)[5:10])
 
 
 def test_file_that_allows_caching_but_always_changes(origin: Origin, node: LocalNode, path: str) -> None:

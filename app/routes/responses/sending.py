@@ -225,7 +225,7 @@ class FoundContent:
                 transfer.on_sent = stack.enter_context(self.observer(waits_for, start))
             first, parts = await self._begin_body(readable, selection.wanted, scope["headers"], waited_seconds, stack)
 
-            stack.push(lambda _kind, error, _trace: self.note_end(requested, scope, error))
+            stack.push(lambda _kind, error, _trace: self.note_end(requested, scope, error, transfer.done))
             headers = dict(self.headers)
             if isinstance(readable, Reading) and readable.is_streamed:
                 # Like upstream. After a 206, containerd would request later parts in parallel, and give up
@@ -246,13 +246,18 @@ class FoundContent:
             )
 
     def note_end(
-        self, requested: Sequence[RequestedRange] | None, scope: Mapping[str, Any], error: BaseException | None
+        self,
+        requested: Sequence[RequestedRange] | None,
+        scope: Mapping[str, Any],
+        error: BaseException | None,
+        sent_bytes: int,
     ) -> None:
         """Tell `resumes` if a download has ended early. A client that leaves a range may only be seeking."""
         if self.resumes is None or error is None:
             return
         if requested is None or (requested[0].last is None and isinstance(error, BodyBrokenOff)):
-            self.resumes.interrupt(scope["client"], self.found.content)
+            start = 0 if requested is None else requested[0].first or 0
+            self.resumes.interrupt(scope["client"], self.found.content, start + sent_bytes)
 
     async def _open(
         self, requested: Sequence[RequestedRange] | None, stack: AsyncExitStack

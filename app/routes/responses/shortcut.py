@@ -216,7 +216,7 @@ class Shortcut:
             ending = Ending.by(error)
             is_unreadable = isinstance(error, BodyBrokenOff)
             if plan.content is not None and status == 200:
-                plan.content.note_end(None, scope, error)
+                plan.content.note_end(None, scope, error, transfer.done)
             raise
         finally:
             self._reader.release(entry, held, is_unreadable=is_unreadable)
