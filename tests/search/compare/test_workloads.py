@@ -19,7 +19,7 @@ from tests.search.compare.workloads import Workload, workload
 from tests.support.forked import forked_peerd
 
 EXAMPLES = {
-    "the room shrinks under a fast and a slow client": 32,
+    "the room shrinks under a fast and a slow client": 3602,
     "two fast clients with little room": 51,
     "a slow client of a file that is larger than the cache": 75,
     "small files and 503s beside a slow client": 144,
