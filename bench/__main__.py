@@ -32,7 +32,7 @@ BENCHMARKS = {
     "containerd": "a rolling update through peerd, compared with pulls from the registry",
     "small_image": "the pull of a small image, on the first node and from a peer",
     "shared_link": "a pull on a link that 16 pods fill with their downloads",
-    "pull_cpu": "the CPU time of both nodes while containerd pulls from a peer",
+    "pull_cpu": "the CPU time of nodes while containerd pulls from the registry and from a peer",
     "rollout": "a rolling update in which nodes unpack the next version in advance",
     "overlaybd": "the reads of a container's start through /blobs, compared with overlaybd without a proxy",
     "models": "eight nodes that load a model at the same time",

@@ -1,4 +1,4 @@
-"""Measures the CPU time of both nodes while containerd pulls an image from a peer whose containerd has it.
+"""Measures the CPU time of nodes while containerd pulls an image: first from the registry, and then from that peer.
 
     python -m bench.pull_cpu [--size 512] [--rounds 3] [--against OTHER] [--without-sha]
 
@@ -12,14 +12,30 @@ import statistics
 import tempfile
 import time
 from pathlib import Path
+from typing import NamedTuple
 
 from bench.containerd import LAYERS, MIB
 from bench.report import print_table
 from bench.servers import cpu_seconds
 from bench.topspeed import SETTLE_SECONDS
-from tests.containerd.fleet import Machine, running_fleet
+from tests.containerd.fleet import Fleet, Machine, running_fleet
 from tests.support.oci import OciImage, image_of, random_layer
 from tests.support.releases import program_of
+
+COLUMNS = ("first node", "sender", "receiver", "sender and receiver")
+
+
+class CpuSeconds(NamedTuple):
+    """The CPU time of the node that pulls from the registry, and of both nodes in the pull from a peer."""
+
+    first: float
+    sender: float
+    receiver: float
+
+    @property
+    def columns(self) -> tuple[float, ...]:
+        """The figures in the order of `COLUMNS`."""
+        return *self, self.sender + self.receiver
 
 
 def main() -> None:
@@ -35,12 +51,12 @@ def main() -> None:
     size = arguments.size * MIB // LAYERS
     image = image_of([random_layer(f"bench/{number}", size) for number in range(LAYERS)], label="bench")
     programs = [None, *filter(None, [arguments.against])]
-    rounds = [[measure(image, program) for program in programs] for _ in range(arguments.rounds)]
+    rounds = [[measure(image, program).columns for program in programs] for _ in range(arguments.rounds)]
     ours, *others = ([*map(statistics.median, zip(*one, strict=True))] for one in zip(*rounds, strict=True))
     for other in others:
-        print(f"CPU time of both nodes relative to the other version: {sum(ours) / sum(other):.2f}")
-    cells = [f"{seconds * 1024 / arguments.size:.1f} s/GiB" for seconds in (*ours, sum(ours))]
-    print_table(("sender", "receiver", "both"), [cells])
+        for column, seconds, other_seconds in zip(COLUMNS, ours, other, strict=True):
+            print(f"{column}: CPU time relative to the other version {seconds / other_seconds:.2f}")
+    print_table(COLUMNS, [[f"{seconds * 1024 / arguments.size:.1f} s/GiB" for seconds in ours]])
 
 
 def hide_sha_instructions() -> None:
@@ -48,30 +64,30 @@ def hide_sha_instructions() -> None:
     os.environ["OPENSSL_ia32cap"] = "~0:~0x20000000"  # noqa: SIM112 -- OpenSSL spells it so
 
 
-def measure(image: OciImage, program: Path | None) -> list[float]:
-    """Return the CPU seconds of the sender and of the receiver."""
+def measure(image: OciImage, program: Path | None) -> CpuSeconds:
+    """Pull on two new machines, one after the other, and return the CPU time of their nodes."""
     with (
         tempfile.TemporaryDirectory(prefix="peerd-bench-") as folder,
         running_fleet(Path(folder), 2, peerd=program) as fleet,
     ):
-        (sender, receiver), name = fleet.machines, fleet.registry.publish(image, "bench/app")
-        pull(sender, name)
+        name = fleet.registry.publish(image, "bench/app")
+        first, _ = pull(fleet, fleet.machines[0], name)
         fleet.wait_until_advertised()
-        before = {one.node.program.pid: cpu_seconds(one.node.program.pid) for one in fleet.machines}
-        pull(receiver, name)
-        seconds = [cpu_seconds(pid) - earlier for pid, earlier in before.items()]
-        if receiver.served()["upstream"] > MIB:
+        sender, receiver = pull(fleet, fleet.machines[1], name)
+        if fleet.machines[1].served()["upstream"] > MIB:
             raise SystemExit("some of the image did not come from the peer")
-        print(f"{program or 'peerd'}: sender {seconds[0]:.2f} s, receiver {seconds[1]:.2f} s", flush=True)
-        return seconds
+    print(f"{program or 'peerd'}: first {first:.2f} s, sender {sender:.2f} s, receiver {receiver:.2f} s", flush=True)
+    return CpuSeconds(first, sender, receiver)
 
 
-def pull(machine: Machine, name: str) -> None:
-    """Pull an image, and wait until the node has nothing left to do for it."""
+def pull(fleet: Fleet, machine: Machine, name: str) -> list[float]:
+    """Pull an image, and return the CPU seconds of each node until the pulling node has nothing left to do."""
     os.sync()
+    before = {one.node.program.pid: cpu_seconds(one.node.program.pid) for one in fleet.machines}
     machine.pull(name)
     time.sleep(SETTLE_SECONDS)
     machine.node.program.wait_until(lambda: all(one["verified"] for one in machine.contents()), "done with the layers")
+    return [cpu_seconds(pid) - earlier for pid, earlier in before.items()]
 
 
 if __name__ == "__main__":
