@@ -175,9 +175,9 @@ class AccessRecord(BaseModel):
     is_private: bool = False
     is_refused: bool = False
     wants_password: bool = False
-    grants: dict[str, int | None] = {}
+    grants: dict[str, int | None] = Field(default_factory=dict)
     scope: str | None = None
-    users: dict[str, str] = Field(default={}, exclude_if=lambda users: not users)
+    users: dict[str, str] = Field(default_factory=dict, exclude_if=lambda users: not users)
 
     # Queries
 
@@ -349,8 +349,8 @@ class AccessReport(BaseModel):
 
     model_config = ConfigDict(frozen=True)
 
-    content: AccessRecord = AccessRecord()
-    scope: AccessRecord = AccessRecord()
+    content: AccessRecord = Field(default_factory=AccessRecord)
+    scope: AccessRecord = Field(default_factory=AccessRecord)
     is_from_host: bool = False
     is_in_scope: bool = False
     is_in_closed_image: bool = False
