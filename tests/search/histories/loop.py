@@ -66,6 +66,14 @@ class Loop(VirtualLoop):
         self._task_numbers = itertools.count()
         self._jumping.select = self._jump
         self._last_reading = 0.0
+        self._iterations = 0
+
+    get_debug = staticmethod(bool)
+    """Always False. asyncio calls it for each callback and future, and a built-in function is the quickest."""
+
+    def turn(self) -> object:
+        """Return a value that stays the same only until the running task waits, or lets time pass."""
+        return self._iterations, asyncio.current_task(self), self._jumping.now
 
     def read_clock(self) -> float:
         """Each reading is later than the one before, as on a real machine. Nodes order events by them."""
@@ -75,7 +83,8 @@ class Loop(VirtualLoop):
     def _jump(self, seconds: float | None) -> list[Any]:
         """In place of the selector's system call. No socket or thread can wake this loop."""
         assert seconds is not None, "no task can continue, and none sleeps"
-        self.skip(seconds)
+        self._iterations += 1
+        self._jumping.now += seconds
         return []
 
     def run_forever(self) -> None:

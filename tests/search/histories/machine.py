@@ -25,7 +25,7 @@ from app.main import application
 from app.settings import Settings
 from app.settings.loading import load_settings
 from tests.search.histories import provider
-from tests.search.histories.loop import PROCESS
+from tests.search.histories.loop import PROCESS, Loop
 from tests.search.histories.upstream import ROBOT, basic
 from tests.search.histories.versions import (
     CHUNK_BYTES,
@@ -169,6 +169,14 @@ class Process:
         self.stopping = asyncio.Event()
         self._context = Context()
         self._context.run(PROCESS.set, self)
+        self._reports: list[Any] = []
+        self._reported_in: object = None
+
+    def reports(self) -> list[Any]:
+        """The rules ask for them many times in a row. They cannot change before the node's own code runs again."""
+        if self._reported_in != (turn := Loop.running.turn()):
+            self._reports, self._reported_in = self.node.goals.own().goals, turn
+        return self._reports
 
     def start(self, work: Coroutine[Any, Any, Any]) -> asyncio.Task[Any]:
         return asyncio.get_running_loop().create_task(work, context=self._context.copy())
@@ -324,7 +332,7 @@ class Machine:
 
     def reports(self) -> list[Any]:
         """Of its own goals, as it sends them to other nodes."""
-        return self.process.node.goals.own().goals if self.process and self.process.node else []
+        return self.process.reports() if self.process and self.process.node else []
 
     def ready(self) -> dict[Version, str | None]:
         """The versions that it calls ready, and for whom."""

@@ -369,20 +369,41 @@ def _constants_set(ending: str, value: int) -> Iterator[None]:
 @cache
 def _constants(ending: str) -> list[tuple[ModuleType, str]]:
     """Those of the product whose names have this ending, in all modules that define or import them."""
-    modules = [module for name, module in sys.modules.items() if name.startswith("app.")]
-    found = [(module, name) for module in modules for name in vars(module) if name.endswith(ending)]
+    found = [(module, name) for module in _product_modules() for name in vars(module) if name.endswith(ending)]
     assert found, f"the product has no {ending}"
     return found
 
 
+def _product_modules() -> list[ModuleType]:
+    return [module for name, module in sys.modules.items() if name.startswith("app.")]
+
+
 _PURE_FUNCTIONS = (
+    "app.access.formats.mark_of",
+    "app.access.formats.principal_in",
+    "app.access.formats.record_id",
+    "app.access.repositories.full_name",
     "app.cache.layout.Layout.access_record",
+    "app.cache.layout.Layout.content",
     "app.cache.layout.Layout.name",
+    "app.content.digest.Digest.parse",
+    "app.content.manifest_document.read_document",
+    "app.content.names.Name.of_scope",
     "app.content.signatures._without",
+    "app.keep.formats.AdvertisementKind.about",
+    "app.keep.formats.alias",
     "app.keep.keep_list.watch.parse_list",
     "app.upstream.auth.credentials._parsed",
 )
 """All histories call these with the same few arguments, so their results are remembered."""
+
+
+def _remembering(name: str) -> dict[str, Any]:
+    """Return the replacement of a pure function, under its own name and under its names in modules that import it."""
+    function = pkgutil.resolve_name(name)
+    short = name.rpartition(".")[2]
+    importing = (one for one in _product_modules() if vars(one).get(short) is function)
+    return dict.fromkeys([name, *(f"{one.__name__}.{short}" for one in importing)], lru_cache(4096)(function))
 
 
 @contextmanager
@@ -415,7 +436,8 @@ def replaced_surroundings() -> Iterator[None]:
         "app.resolver.fingerprints.ITERATIONS": 1,
         "app.cache.disk_watch.gc": SimpleNamespace(collect=bool),
     }
-    replacements |= {name: lru_cache(4096)(pkgutil.resolve_name(name)) for name in _PURE_FUNCTIONS}
+    for name in _PURE_FUNCTIONS:
+        replacements |= _remembering(name)
     with ExitStack() as stack:
         for target, replacement in replacements.items():
             stack.enter_context(patch(target, replacement))
