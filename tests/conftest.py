@@ -13,7 +13,6 @@ from pathlib import Path
 import hypothesis
 import pytest
 
-from app.cache import folios
 from app.cache.open_file import OpenFile
 from tests.support import late_threads, long_timeouts, needs, stretching, tiers
 from tests.support.blob_store import BlobStore, running_blob_store
@@ -126,12 +125,6 @@ def executor() -> Iterator[ThreadPoolExecutor]:
     """Threads in which fake sources send."""
     with ThreadPoolExecutor(8) as executor:
         yield executor
-
-
-@pytest.fixture
-def small_folios(monkeypatch: pytest.MonkeyPatch) -> None:
-    """For caches of a few KiB: with normal folios, all chunks of a file would be evicted together."""
-    monkeypatch.setattr(folios, "FOLIO_BYTES", 1024)
 
 
 @pytest.fixture

@@ -22,7 +22,7 @@ and five rules:
 2. The disk is not trusted. A chunk is hashed before its first use after a start, and again when it is used ten minutes
    or more after its last check. A damaged chunk then counts as missing, so correctness does not depend on fsync.
 3. Bytes that a client may be reading do not change. A pinned chunk is not evicted, no data file is truncated, and a
-   removed entry's file stays open for its readers. `Entry.allow_overwriting` describes the one exception.
+   removed entry's file stays open for its readers.
 4. Memory use grows with the chunks that were received, not with the size that upstream states.
 5. If the disk refuses to write a chunk, the client still gets the chunk, from memory.
 
@@ -45,9 +45,8 @@ One chunk
 evicted. In a verified entry, the next source must send bytes with this checksum. In an unverified entry, a chunk that
 comes back different is a *disagreement*, and any digest verification in progress must start again.
 
-By rule 3, a dropped chunk's range of the data file is written again only after a hole was punched there. Holes cover
-whole `folios`, the units of the kernel's page cache, so chunks are evicted in small groups. The bytes of a layer that
-containerd is pulling may lie outside the data file: see `transit`.
+By rule 3, a dropped chunk's range of the data file is neither freed nor written again while the chunk is pinned. The
+bytes of a layer that containerd is pulling may lie outside the data file: see `transit`.
 
 One entry
 ---------
@@ -86,6 +85,10 @@ One process owns the folder. In an upgrade, the old process hands the folder ove
 then writes no more chunks, and finishes its responses from open files. Until the old process has ended, the new process
 evicts inherited entries only as a whole, because a hole would change bytes that the old process may still send.
 
+peerd 0.1.x sent files with `sendfile`, which puts references to a file's pages into the socket. A hole or a write would
+change those bytes until the client has read them, even after the old process has ended. So entries that are inherited
+from 0.1.x are evicted only as a whole for as long as the new process runs.
+
 The modules
 -----------
 
@@ -96,5 +99,5 @@ The modules
     limits        `usage` counts, `capacity` and `eviction` decide without I/O, `evictor` and `disk_watch` act
     memory        `memory_limit` finds the limit of the process
     documents     `document_table`
-    files         `layout` has the formats; `open_file`, `folios` and `ownership` serve rule 3
+    files         `layout` has the formats; `open_file` and `ownership` serve rule 3
 """

@@ -16,7 +16,7 @@ from collections.abc import AsyncIterator, Callable, Iterable, Iterator
 from contextlib import asynccontextmanager
 from dataclasses import replace
 from pathlib import Path
-from weakref import WeakValueDictionary
+from weakref import WeakSet, WeakValueDictionary
 
 from app.cache import advertised
 from app.cache.advertised import NO_LISTENER, KeyListener
@@ -110,6 +110,8 @@ class ChunkCache:
         self._checking: SingleFlight[tuple[Entry, int], bool] = SingleFlight()
         self._unreadable_since: dict[tuple[ContentKey, int], float] = {}
         self._unmoved: WeakValueDictionary[Path, Entry] = WeakValueDictionary()
+        # The entries inherited from peerd 0.1.x. They stay shared, because nothing shows when its sockets end.
+        self._from_0_1: WeakSet[Entry] = WeakSet()
         self._tasks = Tasks()
         self._backlog: asyncio.Task[None] | None = None
         self.checks_ahead = ChecksAhead(threads, self._tasks, clock, self.is_fresh)
@@ -142,7 +144,8 @@ class ChunkCache:
     def _load(self) -> None:
         """Load the entries that earlier runs left, and delete damaged ones. Blocks, so it runs in a thread."""
         self.layout.prepare()
-        is_shared = self._ownership.is_shared
+        is_from_0_1 = self.layout.is_before_0_2()
+        is_shared = is_from_0_1 or self._ownership.is_shared
         dropped = []
         for folder in list(self.layout.contents()):
             may_be_kept = bool(self.usage.kept)
@@ -154,7 +157,7 @@ class ChunkCache:
                     age = time.time() - (entry.folder or folder).joinpath(DATA_FILE).stat().st_mtime
                     entry.last_read = self.clock() - max(0.0, age)  # The system clock may have been set back.
                 entry.is_shared = is_shared
-                entry.protect_sent()
+                entry.drop_leftovers()
             except (ValueError, OSError) as error:
                 if may_be_kept and isinstance(error, OSError) and error.errno not in _LASTING:
                     log.warning("%s may be kept content, and is left for the next start: %s", folder.name[:12], error)
@@ -163,6 +166,8 @@ class ChunkCache:
                     dropped.append(folder)
             else:
                 self._add(entry)
+        if is_from_0_1:
+            self._from_0_1.update(self)
         for folder in dropped:  # Delete only now, so that a start that fails with CacheRefused deletes no entry.
             shutil.rmtree(folder, ignore_errors=True)
         self.evictor.note_disk(self.layout.disk(), self.usage.disk_bytes)
@@ -200,7 +205,7 @@ class ChunkCache:
     async def _wait_for_former_owner(self) -> None:
         await self._ownership.wait_until_sole()
         for entry in self._entries.values():
-            entry.is_shared = False
+            entry.is_shared = entry in self._from_0_1
         self.make_room(0)
 
     def hand_over(self) -> None:
@@ -310,8 +315,8 @@ class ChunkCache:
         was_new = not entry.has(index)
         entry.commit(index, checksum, self.clock())
         if self._entries.get(entry.meta.key) is not entry:
-            for group in excess_of_removed(entry, self.limit):
-                entry.drop(group)
+            for chunks in excess_of_removed(entry, self.limit):
+                entry.drop(chunks)
             return
         self.usage.count(entry, entry.held_bytes - before)
         if was_new:
@@ -435,20 +440,18 @@ class ChunkCache:
     def clear_place(self, entry: Entry, index: int) -> None:
         """Make chunk `index` writable in the data file, if possible.
 
-        Old bytes at the chunk's position must not be overwritten if clients may still be receiving them. So the old
-        bytes are removed by punching a hole, which also drops the adjacent chunks in the same `Entry.group`.
+        Old bytes at the chunk's position are not overwritten while clients may still be reading them.
 
-        Content listed in `peerd.keep` must not lose chunks, so its old bytes may be overwritten instead.
+        An entry from peerd 0.1.x can neither overwrite old bytes nor evict its own chunks to make room. If it would
+        have to, it stops growing. It is then deleted after its last reader, and the next read caches a new file.
         """
         # The bytes of a failed fetch are not hashed again, so the fetch is resumed only within TRUST_SECONDS.
         if (begun := entry.begun.get(index)) is not None and self.clock() - begun.since >= TRUST_SECONDS:
             self.leave(entry, index, begun.position, None)
-        if not entry.owned or entry.is_writable(index):
-            return
-        if self.is_kept(entry):
+        if entry.owned:
             entry.allow_overwriting(index)
-        elif entry.is_separate(group := entry.group(index)):
-            self.drop(entry, group)
+        if entry in self._from_0_1 and not self.is_kept(entry):
+            entry.may_grow = entry.has_free_place(index) and self.usage.disk_bytes <= self.content_limit
 
     def drop(self, entry: Entry, chunks: range, *, is_last: bool = False) -> None:
         """Remove chunks from an entry, and withdraw the keys that this node can no longer serve.

@@ -9,15 +9,9 @@ send exactly that chunk. If the entry is unverified and the chunk comes back dif
 correct. The entry counts such cases (`disagreements`), and code that hashes or reads the whole entry starts again if
 the count has changed.
 
-Bytes of the data file that clients may have been sent are not overwritten. A slow client may not have received them
-yet, and sockets of an earlier release of peerd may still refer to them (`folios`). This has three consequences:
-
-- Chunks are evicted in groups that cover whole folios, the units of the kernel's page cache.
-- A failed fetch is resumed where it ended (`begun`).
-- A dropped chunk is written again only after a hole was punched at its position (`is_writable`).
-
-Kept content (listed in `peerd.keep`) is the exception: it may be overwritten, because the hole would remove adjacent
-chunks too (`allow_overwriting`).
+Bytes of the data file do not change while a client may be reading them, which means while their chunk is pinned or the
+file is shared with another process (`is_shared`). So a failed fetch is resumed where it ended (`begun`), and a dropped
+chunk is written again only when nobody reads its old bytes (`is_writable`).
 """
 
 import logging
@@ -31,7 +25,6 @@ from typing import Any, NoReturn
 
 from app.cache.capacity import blocks_of
 from app.cache.chunk_table import ChunkTable
-from app.cache.folios import group_of, hole
 from app.cache.fragments import AccessTrace, Fragments
 from app.cache.hashing import ChunkHash
 from app.cache.layout import (
@@ -103,7 +96,8 @@ class Entry:
         elsewhere: the file of each chunk that is stored outside the data file: containerd's file of the layer, or a
             buffer in memory (`transit`). The chunk has the same offset there as in the data file.
         trace_blocks: how many disk blocks the file of `access_trace` takes.
-        is_shared: whether another process reads the data file too. If so, no holes are punched into the file.
+        is_shared: whether another process, or a socket that peerd 0.1.x has left, may read the data file too. If so, no
+            holes are punched into the file, and none of its bytes are overwritten.
         may_grow: whether more chunks may be written to the data file. It becomes false when chunks are dropped on a
             file system that cannot punch holes, because their space stays allocated.
     """
@@ -320,11 +314,10 @@ class Entry:
         self._folder = None
         return folder
 
-    def protect_sent(self) -> None:
-        """At startup, keep fetches from overwriting old bytes that missing chunks have left in the data file.
+    def drop_leftovers(self) -> None:
+        """At startup, drop the bytes that missing chunks have left in the data file. Raises OSError.
 
-        An earlier peerd process may have sent those bytes with `sendfile`. A client that has not received them yet
-        would get the new bytes instead, even though that process has ended. Raises OSError.
+        If the file is shared, the bytes stay and are not overwritten, because the former process may have sent them.
         """
         if self.whole or not os.access(f"{self._folder}/{DATA_FILE}", os.F_OK):
             return
@@ -335,7 +328,7 @@ class Entry:
             index = written // size
             if not self.has(index):
                 self._note_sent(index)
-                self.drop(range(index, index + 1))  # If no other chunk needs its folios, it is writable again.
+                self.drop(range(index, index + 1))
 
     def hand_over(self, *, is_needed: bool) -> None:
         """Stop writing to the entry's folder, because another process owns it now.
@@ -410,49 +403,32 @@ class Entry:
         self._was_sent[index] = None
 
     def _free_space(self, chunks: range) -> None:
-        size = self.meta.chunk_size
-        start, stop = hole(chunks, size, self._is_needed)
-        if start == stop or self.is_shared:
+        """Punch a hole over these dropped chunks, which makes them writable again, unless the file is shared."""
+        if self.is_shared:
             return
+        # Only whole pages are freed, and a chunk may share a page with its neighbour. So the hole includes each
+        # neighbour that is not needed.
+        first = chunks.start if chunks.start == 0 or self._is_needed(chunks.start - 1) else chunks.start - 1
+        stop = chunks.stop if self._is_needed(chunks.stop) else chunks.stop + 1
+        size = self.meta.chunk_size
         try:
-            was_freed = self.file().punch(start, stop - start)
+            was_freed = self.file().punch(first * size, (stop - first) * size)
         except OSError as error:
             log.warning("the disk space of %s was not freed: %s", self.meta.key, error)
             return
         if was_freed:
-            freed = range(-(-start // size), stop // size)
-            self._was_sent = {index: None for index in self._was_sent if index not in freed}
+            self._was_sent = {index: None for index in self._was_sent if index not in chunks}
         else:
             self.may_grow = False  # The space of dropped chunks is freed with the whole file.
 
     def _is_needed(self, index: int) -> bool:
-        return index < self.meta.chunks and (self.has(index) or index in self.begun or self.is_pinned(index))
-
-    def group(self, index: int) -> range:
-        """Return the chunks that must be dropped together with chunk `index` to free their disk space."""
-        group = group_of(index, self.meta.chunk_size)
-        return range(group.start, min(group.stop, self.meta.chunks))
-
-    def is_separate(self, chunks: range) -> bool:
-        """Return whether a hole can be punched over all of `chunks` without affecting any other chunk.
-
-        The result is false in each of these cases:
-
-        - One of `chunks` is pinned.
-        - One of `chunks` shares a folio (a unit of the page cache) with another chunk that is still needed.
-        - Another process reads the file too, or the file system cannot punch holes.
-        """
-        if self.is_shared or not self.may_grow:
-            return False
-        size = self.meta.chunk_size
-        start, stop = hole(chunks, size, self._is_needed)
-        return start <= chunks.start * size and chunks.stop * size <= stop and not self.is_any_pinned(chunks)
+        return self.has(index) or index in self.begun or self.is_pinned(index)
 
     def is_writable(self, index: int) -> bool:
         """Return whether chunk `index` is missing and may be written to the data file.
 
-        Writing is not allowed after `hand_over`, while `may_grow` is false, or over bytes that clients may have been
-        sent.
+        Writing is not allowed after `hand_over`, while `may_grow` is false, or over bytes that clients may still be
+        reading.
         """
         return not (self.has(index) or self._is_handed_over) and self.has_free_place(index)
 
@@ -470,12 +446,7 @@ class Entry:
         self._set(index, PRESENT, self.checksum(index) or bytes(CHECKSUM_SIZE))
 
     def allow_overwriting(self, index: int) -> None:
-        """Allow chunk `index` to be written over its old bytes, unless it is pinned or another process reads the file.
-
-        Overwriting is normally forbidden, because an earlier release of peerd may have sent the old bytes with
-        `sendfile`, to a client that has not received them yet. The risk is small: that response is damaged only if the
-        new bytes differ.
-        """
+        """Allow chunk `index` to be written over its old bytes, unless the chunk is pinned or the file is shared."""
         if not self.is_shared and not self.is_pinned(index):
             self._was_sent.pop(index, None)
 

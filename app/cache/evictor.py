@@ -162,7 +162,7 @@ class Evictor:
     def release(self, count: int) -> None:
         """Release `count` reserved bytes after their fetch has ended, whether or not they were cached."""
         self._reserved_bytes -= count
-        self.make_room(0)  # Chunks that share folios with the fetched one could not be evicted before.
+        self.make_room(0)  # The fetched chunk was pinned, so it could not be evicted before.
 
     def make_room(self, count: int) -> None:
         """Run one step of eviction, so that `count` more bytes fit within the limit.
@@ -189,19 +189,19 @@ class Evictor:
             return False
         ahead = int(max(0, limit - usage.kept_disk_bytes) * EVICT_AHEAD)
         target_bytes = max(limit - wanted - ahead, used - wanted - STEP_BYTES) if used + wanted > limit else used
-        for entry, group in victims(self._candidates()):
+        for entry, chunks in victims(self._candidates()):
             is_surplus = len(usage.evictable) > entries_max and not entry.is_in_use
             if (usage.disk_bytes <= target_bytes and not is_surplus) or entries - len(usage.evictable) >= STEP_ENTRIES:
                 break
-            self._evict(entry, group, is_surplus=is_surplus)
+            self._evict(entry, chunks, is_surplus=is_surplus)
         self.owed_bytes = max(0, self.owed_bytes - (used - usage.disk_bytes))
         return usage.disk_bytes < used or len(usage.evictable) < entries
 
-    def _evict(self, entry: Entry, group: range, *, is_surplus: bool) -> None:
-        """Evict a group of chunks, and then delete their entry if it is empty and has no readers."""
+    def _evict(self, entry: Entry, chunks: range, *, is_surplus: bool) -> None:
+        """Evict these chunks, and then delete their entry if it is empty and has no readers."""
         had_chunks = entry.present > 0 or (bool(entry.begun) and not entry.is_in_use)
-        if group:
-            self._cache.evict(entry, group)
+        if chunks:
+            self._cache.evict(entry, chunks)
         if entry.present or entry.readers:
             return
         # The latest entries that never had a chunk stay, because their clients are about to read them.

@@ -166,6 +166,10 @@ class Layout:
         """Return whether no node has used this folder yet."""
         return not os.path.lexists(self.lock)
 
+    def is_before_0_2(self) -> bool:
+        """Return whether no peerd since 0.2.0 has used this folder: it has neither access records nor labels."""
+        return not (self.records.exists() or self.labels.exists())
+
     def prepare(self) -> None:
         """Create the folders. Delete leftovers of interrupted changes, and any cache in the former format `v1`."""
         names = {"contents", "names", "trash"}

@@ -113,9 +113,6 @@ class OpenFile:
         """Punch a hole: free the disk space of all whole pages in a range. These pages then read as zeros.
 
         Returns False if the file system cannot punch holes, and raises OSError for other failures.
-
-        If an earlier release of peerd may still be sending these bytes, the caller must align the range with
-        `app.cache.folios`. Otherwise the client could receive zeros.
         """
         start, stop = -(-offset // mmap.PAGESIZE) * mmap.PAGESIZE, (offset + length) // mmap.PAGESIZE * mmap.PAGESIZE
         if start >= stop:

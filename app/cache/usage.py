@@ -83,7 +83,8 @@ class Usage:
             self._begun_bytes += self._begun[entry]
         if is_kept := self.is_kept(entry):
             self.kept_bytes += more
-            # Kept content needs no holes (`clear_place`). An incomplete entry that may not grow would be deleted.
+            # Kept content needs no holes, because it is not evicted. An incomplete entry that may not grow would be
+            # deleted.
             entry.may_grow = True
             self.evictable.pop(entry, None)
         else:

@@ -18,7 +18,9 @@ CHECKSUM = checksum_of(b"")
 @pytest.fixture
 def entry(tmp_path: Path) -> Entry:
     meta = Meta(key=ContentKey("url:" + 64 * "a"), size=CHUNK * CHUNKS, chunk_size=CHUNK)
-    return Entry.create(meta, tmp_path / "content")
+    entry = Entry.create(meta, tmp_path / "content")
+    entry.file().write(bytes(meta.size), 0)
+    return entry
 
 
 def states_of(entry: Entry) -> list[int]:

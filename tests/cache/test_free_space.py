@@ -19,8 +19,6 @@ from app.settings.values import Reserve
 from tests.content.core import CHUNK, FakeSource, RunningCore, pattern, running_core
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.usefixtures("small_folios")
-
 MIB, GIB = 1 << 20, 1 << 30
 FIFTH = Reserve(percent=20)
 DEFAULT = CacheOptions().cache_min_free

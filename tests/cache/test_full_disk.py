@@ -48,7 +48,6 @@ async def test_document_is_not_cached(tmp_path: Path) -> None:
         assert core.cache.get(ContentKey.of_digest(digest)) is None
 
 
-@pytest.mark.usefixtures("small_folios")
 async def test_blob_is_fetched_once_without_any_free_space(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Root can still write to a full ext4 disk."""
     monkeypatch.setattr(Layout, "disk", lambda _layout: DiskSpace(1 << 40, 0))

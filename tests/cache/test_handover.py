@@ -7,8 +7,6 @@ from collections.abc import Iterator
 from contextlib import AsyncExitStack, ExitStack, aclosing
 from pathlib import Path
 
-import pytest
-
 from app.cache.document_table import NameTable
 from app.cache.layout import Layout
 from app.cache.ownership import is_owned, owned
@@ -23,7 +21,6 @@ CHUNKS = 200
 QUOTA = 250 * CHUNK
 
 
-@pytest.mark.usefixtures("small_folios")
 async def test_old_owner_continues_reading_while_the_new_one_evicts(tmp_path: Path) -> None:
     data, other = pattern(CHUNKS * CHUNK), pattern(CHUNKS * CHUNK, seed=1)
     async with running_core(tmp_path, [FakeSource(data)], quota=QUOTA) as old:
@@ -102,7 +99,6 @@ def test_names_are_loaded_while_the_old_owner_deletes_one(tmp_path: Path) -> Non
     assert sorted([table.get(name) for name in names], key=bool) == [None, resolution]
 
 
-@pytest.mark.usefixtures("small_folios")
 async def test_chunk_fetched_by_both_owners_is_not_overwritten(tmp_path: Path) -> None:
     """The old owner's client has the first bytes in its socket while a peer sends wrong ones to the new owner."""
     data, may_continue = pattern(4 * CHUNK), threading.Event()

@@ -33,7 +33,6 @@ async def fetch_kept(core: RunningCore) -> Entry:
     return entry
 
 
-@pytest.mark.usefixtures("small_folios")
 @pytest.mark.parametrize("chunks", [20, 44, 100])
 async def test_transfers_have_their_room_on_top_of_kept_content(tmp_path: Path, chunks: int) -> None:
     other = pattern(200 * CHUNK, 1)
@@ -170,7 +169,7 @@ async def test_file_that_cannot_be_looked_up_is_not_deleted(tmp_path: Path) -> N
         assert not entry.is_deleted()
 
 
-@pytest.mark.usefixtures("small_folios", "no_holes")
+@pytest.mark.usefixtures("no_holes")
 async def test_damaged_chunk_does_not_delete_the_rest_without_holes(tmp_path: Path) -> None:
     async with running_core(tmp_path, [FakeSource(DATA)]) as core:
         content, _ = core.content(DATA, digest=DIGEST)

@@ -71,7 +71,6 @@ async def test_caching_resumes_after_the_disk_was_full(tmp_path: Path, monkeypat
         assert entry.whole
 
 
-@pytest.mark.usefixtures("small_folios")
 async def test_file_purged_while_being_read_stays_within_the_quota(tmp_path: Path) -> None:
     quota = 80 * CHUNK
     data = pattern(10 * quota)
@@ -88,7 +87,7 @@ async def test_file_purged_while_being_read_stays_within_the_quota(tmp_path: Pat
         assert held_bytes_max <= quota
 
 
-@pytest.mark.usefixtures("small_folios", "no_holes")
+@pytest.mark.usefixtures("no_holes")
 async def test_large_file_stays_within_the_quota_without_holes(tmp_path: Path) -> None:
     quota = 80 * CHUNK
     data = pattern(4 * quota)
@@ -98,7 +97,7 @@ async def test_large_file_stays_within_the_quota_without_holes(tmp_path: Path) -
         assert os.fstat(entry.file().fileno()).st_blocks * 512 <= quota + CHUNK
 
 
-@pytest.mark.usefixtures("small_folios", "no_holes")
+@pytest.mark.usefixtures("no_holes")
 async def test_new_files_stay_within_the_quota_without_holes(tmp_path: Path) -> None:
     """Space is only freed with a whole file."""
     data, quota = pattern(60 * CHUNK), 80 * CHUNK
@@ -145,6 +144,6 @@ def test_missing_chunks_do_not_delay_eviction(tmp_path: Path, monkeypatch: pytes
     entry.readers = readers
     has = Entry.has
     monkeypatch.setattr(Entry, "has", lambda entry, index: examined.append(index) or has(entry, index))
-    [(_, group)] = victims([entry])
-    assert chunks // 2 in group
-    assert len(examined) <= len(group)
+    [(_, evicted)] = victims([entry])
+    assert list(evicted) == [chunks // 2]
+    assert len(examined) <= 1

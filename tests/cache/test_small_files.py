@@ -53,7 +53,6 @@ async def test_requests_evict_one_step_and_open_no_file(tmp_path: Path, monkeypa
 
 
 @pytest.mark.parametrize("in_runs", [False, True])
-@pytest.mark.usefixtures("small_folios")
 async def test_download_waits_for_their_deletion(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, in_runs: bool
 ) -> None:

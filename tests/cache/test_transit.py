@@ -44,7 +44,7 @@ from tests.content.core import (
 from tests.support.disks import memory_disk
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.usefixtures("small_folios", "quick_polls")
+pytestmark = pytest.mark.usefixtures("quick_polls")
 
 CHUNK = 4096
 CHUNKS, WINDOW_CHUNKS = 100, 48

@@ -59,7 +59,6 @@ async def test_only_a_damaged_chunk_is_fetched_again(tmp_path: Path, damaged: in
     source = FakeSource(DATA)
     async with running_core(tmp_path, [source]) as core:
         content, entry = await expired(core)
-        core.cache.keep(frozenset({entry.meta.content_id}))  # Otherwise, chunks of the same folios are dropped too.
         entry.file().write(b"damage", damaged * CHUNK)
         source.fetched.clear()
         assert await core.read(content, entry) == DATA

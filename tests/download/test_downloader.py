@@ -313,7 +313,6 @@ async def test_clients_with_one_credential_share_a_refusal(tmp_path: Path) -> No
         assert len(upstream.fetched) == 1
 
 
-@pytest.mark.usefixtures("small_folios")
 async def test_quota_includes_chunks_in_flight(tmp_path: Path) -> None:
     gate = asyncio.Event()
     upstream = FakeSource(DATA, gate=gate)
@@ -469,7 +468,6 @@ async def test_reader_continues_after_the_pass_of_another_reader_fails(tmp_path:
         await core.assert_nothing_is_left_behind()
 
 
-@pytest.mark.usefixtures("small_folios")
 async def test_pass_waits_for_a_slow_reader(tmp_path: Path) -> None:
     """Another pass would receive the file from its beginning again, every few chunks."""
     data = pattern(40 * CHUNK)

@@ -83,7 +83,7 @@ async def disturb(core: RunningCore, disk: Disk, rng: random.Random) -> None:
 
 
 async def send(core: RunningCore, connection: socket.socket, data: bytes, wanted: ByteRange) -> None:
-    """Send a range as the server does: the socket refers to the pages of the cache's files."""
+    """Send a range as the server does: each slice is copied to the socket before the next is requested."""
     content = Content(ContentKey("url:test"), None, len(data), Stat(len(data), None), UPSTREAM)
     meta = Meta(content.key, len(data), CHUNK, source="test")
     try:
@@ -93,8 +93,8 @@ async def send(core: RunningCore, connection: socket.socket, data: bytes, wanted
     with connection, core.reader.reading(content, entry) as reading:
         async with aclosing(reading.slices(wanted)) as slices:
             async for part in slices:
-                assert os.sendfile(connection.fileno(), part.file.fileno(), part.offset, part.count) == part.count
                 await asyncio.sleep(0.001)
+                assert connection.send(part.read()) == part.count
 
 
 async def read_during_events(folder: Path, disk: Disk, rng: random.Random) -> None:

@@ -36,8 +36,6 @@ from tests.content.core import (
 )
 from tests.support.waiting import hold_until, until
 
-pytestmark = pytest.mark.usefixtures("small_folios")
-
 DATA = pattern(160 * CHUNK)
 
 

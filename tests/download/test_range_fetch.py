@@ -116,7 +116,6 @@ async def test_all_requests_for_a_signed_url_are_sent_at_the_start(tmp_path: Pat
     assert len(upstream.fetched) == SIGNED_FETCHES
 
 
-@pytest.mark.usefixtures("small_folios")
 async def test_signed_url_that_is_larger_than_the_cache_takes_one_response(tmp_path: Path) -> None:
     upstream = FakeSource(DATA)
     async with running_core(tmp_path, [InRuns(upstream)], quota=32 * CHUNK) as core:
@@ -185,7 +184,6 @@ async def test_server_that_allows_one_connection(tmp_path: Path) -> None:
         await core.assert_nothing_is_left_behind()
 
 
-@pytest.mark.usefixtures("small_folios")
 @pytest.mark.parametrize("setting", ["CAP_SECONDS", "WAIT_SECONDS"], ids=["refused often", "waited long"])
 async def test_client_beyond_the_connections_of_a_host_gets_an_error(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, setting: str

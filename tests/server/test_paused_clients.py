@@ -109,7 +109,7 @@ class Application:
         assert await self._core.read(*self.open(name)) == FILES[name]
 
     async def drop_from_memory(self) -> None:
-        """Drop the file from the page cache. Read-ahead then loads it in folios as large as the read-ahead."""
+        """Drop the file from the page cache. The kernel then loads it in units as large as the read-ahead."""
         self._sources.is_peer_corrupt = False
         await self.read("/read")
         await self._core.settled()

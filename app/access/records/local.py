@@ -107,7 +107,7 @@ class LocalRecords:
         Cached images get no such mark, because knowing a digest does not prove access.
         """
         layout = self._cache.layout
-        if not any(path.exists() for path in (layout.records, layout.labels)):
+        if layout.is_before_0_2():
             for meta in (entry.meta for entry in self._cache if entry.meta.digest is None):
                 self.put(meta.key, AccessRecord(grants={BEFORE_RECORDS: None}))
             with suppress(OSError):

@@ -1,4 +1,4 @@
-"""The cache punches only whole folios. Bytes that were sent are punched before they are overwritten."""
+"""The space of dropped chunks is freed and written again, but bytes that a client is reading do not change."""
 
 import errno
 import mmap
@@ -7,9 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from app.cache import folios
 from app.cache.entry import Entry
-from app.cache.folios import group_of, hole
 from app.cache.layout import Meta
 from app.content.byte_range import ByteRange
 from app.content.digest import Digest
@@ -18,44 +16,6 @@ from tests.content.core import Behaviour, FakeSource, dies, good, pattern, runni
 
 MIB = 1 << 20
 PAGE = mmap.PAGESIZE
-
-
-@pytest.fixture(autouse=True)
-def folio(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(folios, "FOLIO_BYTES", 2 * MIB)
-
-
-@pytest.mark.parametrize(
-    ("index", "chunk_size", "group"),
-    [
-        (0, MIB, range(2)),
-        (5, MIB, range(4, 6)),
-        (40, 64 << 10, range(32, 64)),
-        (3, 4 * MIB, range(3, 4)),
-        (3, 3 * MIB, range(2, 4)),
-        (20, 1_000_000, range(17, 34)),
-    ],
-)
-def test_chunks_that_share_folios_are_a_group(index: int, chunk_size: int, group: range) -> None:
-    assert group_of(index, chunk_size) == group
-
-
-@pytest.mark.parametrize(
-    ("chunks", "chunk_size", "needed", "punched"),
-    [
-        (range(2, 4), MIB, {1, 4}, (2, 4)),
-        (range(2, 3), MIB, {3}, None),
-        (range(2, 3), MIB, set(), (2, 4)),
-        (range(2, 4), 3 * MIB, {1, 4}, (6, 12)),
-        (range(3, 4), 3 * MIB, {2, 4}, (10, 12)),
-        (range(3, 4), 3 * MIB, {4}, (8, 12)),
-    ],
-)
-def test_hole_leaves_out_folios_still_needed(
-    chunks: range, chunk_size: int, needed: set[int], punched: tuple[int, int] | None
-) -> None:
-    start, stop = hole(chunks, chunk_size, needed.__contains__)
-    assert (None if start == stop else (start // MIB, stop // MIB)) == punched
 
 
 def whole_entry(folder: Path) -> Entry:
@@ -68,16 +28,29 @@ def whole_entry(folder: Path) -> Entry:
     return entry
 
 
-def test_chunk_is_writable_only_after_its_folios_are_punched(tmp_path: Path) -> None:
+def test_dropped_chunk_is_writable_only_when_nobody_reads_it(tmp_path: Path) -> None:
     entry = whole_entry(tmp_path / "x")
-    entry.drop(range(2, 3))
-    assert not entry.is_writable(2)
-    with entry.pinned(3, 4):
-        entry.drop(range(2, 4))
-        assert not entry.is_writable(2), "a response is about to send the old bytes"
-    entry.drop(range(2, 4))
+    with entry.pinned(2, 3):
+        entry.drop(range(2, 3))
+        entry.drop(range(3, 4))
+        entry.allow_overwriting(2)
+        assert (entry.is_writable(2), entry.is_writable(3)) == (False, True)
+        assert os.pread(entry.file().fileno(), 3 * MIB, 0) == b"x" * 3 * MIB, "a response is about to send these bytes"
+    entry.allow_overwriting(2)
     assert entry.is_writable(2)
-    assert os.stat(tmp_path / "x" / "data").st_blocks * 512 == 2 * MIB
+    assert os.stat(tmp_path / "x" / "data").st_blocks * 512 == 3 * MIB
+
+
+def test_page_of_two_chunks_is_freed_with_the_second(tmp_path: Path) -> None:
+    size = 3 * PAGE // 2
+    entry = Entry.create(Meta(ContentKey("url:x"), 6 * size, size), tmp_path / "x")
+    entry.file().write(b"x" * 6 * size, 0)
+    for index in range(6):
+        entry.commit(index, bytes(32), 1.0)
+    for index in (0, 1, 5, 4):
+        entry.drop(range(index, index + 1))
+    assert os.pread(entry.file().fileno(), 2 * size, 2 * size) == b"x" * 2 * size
+    assert os.stat(tmp_path / "x" / "data").st_blocks * 512 == 2 * size
 
 
 async def test_failed_fetch_resumes_at_the_same_byte(tmp_path: Path) -> None:
@@ -111,10 +84,7 @@ async def test_fetch_without_file_descriptors_pins_nothing(tmp_path: Path, monke
 
 
 @pytest.mark.parametrize("chunk_size", [4 * PAGE, 3 * PAGE, 5000], ids=["even", "odd", "no whole pages"])
-async def test_partly_evicted_file_becomes_complete_again(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, chunk_size: int
-) -> None:
-    monkeypatch.setattr(folios, "FOLIO_BYTES", 2 * PAGE)
+async def test_partly_evicted_file_becomes_complete_again(tmp_path: Path, chunk_size: int) -> None:
     data = pattern(64 * PAGE)
     source = FakeSource(data)
     async with running_core(tmp_path, [source], quota=2 * len(data), chunk_size=chunk_size) as core:
@@ -128,16 +98,18 @@ async def test_partly_evicted_file_becomes_complete_again(
         assert core.counts.not_kept == 0
 
 
-async def test_uncacheable_chunk_does_not_evict_others(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Chunks of 5000 bytes share folios with both neighbours, and so do their groups."""
-    monkeypatch.setattr(folios, "FOLIO_BYTES", 2 * PAGE)
+async def test_chunk_that_was_dropped_during_a_read_is_cached_again(tmp_path: Path) -> None:
     data = pattern(64 * PAGE)
-    async with running_core(tmp_path, [FakeSource(data)], chunk_size=5000) as core:
+    source = FakeSource(data)
+    async with running_core(tmp_path, [source], chunk_size=5000) as core:
         content, entry = await core.cached(data)
-        entry.drop(range(20, 21))
+        with entry.pinned(20, 21):
+            core.cache.drop(entry, range(20, 21))
+        source.fetched.clear()
         assert await core.read(content, entry) == data
         await core.settled()
-        assert entry.present == entry.meta.chunks - 1
+        assert entry.whole
+        assert [index for index, _ in source.fetched] == [20]
 
 
 def test_new_entry_does_not_overwrite_an_undeleted_folder(tmp_path: Path) -> None:
