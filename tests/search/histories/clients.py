@@ -169,7 +169,8 @@ class Clients:
                     return True
         message = f"{tag} is ready, but in the outage {outage!r}, {promise.client} at {machine.name} has got {got}"
         has_page = any((machine.name, user) in self._upstream.unjudged_pages for user in promise.users if user)
-        self._world.excuse(Violation(promise.rule, message), promise.limit or first_of({Limit.UNJUDGED_PAGE: has_page}))
+        limit = promise.limit_in(outage) or first_of({Limit.UNJUDGED_PAGE: has_page})
+        self._world.excuse(Violation(promise.rule, message), limit)
         return False
 
     async def try_refused(self, machine: Machine, user: str, tag: str) -> None:

@@ -103,6 +103,15 @@ EXAMPLES = {
     "entry-loses-its-digest-just-before-an-outage": _history(
         _listed(OPEN, "x"), _step("pin", OPEN, then=6), _step("pin", OPEN), pools="xy"
     ),
+    "entry-loses-its-digest-just-before-a-page": _history(
+        _listed(OPEN, "x"),
+        _step("pin", OPEN, then=9.05),
+        _step("pin", OPEN, then=2),
+        TRY,
+        pools="xyyx",
+        with_credential="abcd",
+        tried_in=(PAGE,),
+    ),
     "scanner-sees-that-a-pinned-tag-has-moved": _history(
         _listed(OPEN, "x"),
         _step("pin", OPEN, then=9),

@@ -62,6 +62,7 @@ class Limit(Enum):
 
     UNCLEAR_EDIT = RULES, "or peerd has restarted since, all entries of that repository are replacements"
     LISTS_DIFFER = RULES, "give all nodes the same `keep` in `--keep-file`"
+    DIGEST_REMOVED = RULES, "Until the new entry is ready, the tag may be treated like a tag that is not listed."
     INVALID_ENTRY = RULES, "No entry is removed until you correct it."
     EMPTY_FILE = RULES, "Empty the file | Nothing changes."
     UNUSABLE_LIST = RULES, "It keeps its content, but serves deleted images only after you correct the list."

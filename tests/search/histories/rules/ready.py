@@ -5,13 +5,15 @@ import time
 from dataclasses import dataclass, replace
 from typing import Any
 
+from app.content.reference import ALL_FILES, parse_reference
+from app.keep.formats import id_of_goal
 from tests.search.histories.combinations import LOCAL, POD, WITH_SECRET
 from tests.search.histories.machine import EACH_POOL, INTERVAL_SECONDS, Machine
 from tests.search.histories.rules.kept import RESPONSE_SECONDS
 from tests.search.histories.rules.limits import Limit, first_of
 from tests.search.histories.rules.violations import Violation, Visit
-from tests.search.histories.upstream import ROBOT, is_lasting
-from tests.search.histories.versions import Version, is_image, repository_of
+from tests.search.histories.upstream import PAGE, ROBOT, is_lasting
+from tests.search.histories.versions import Version, is_image, reference_of, repository_of
 
 REPEAT_SECONDS = 2.0
 """How long a node repeats a registry's 401 for an anonymous request, instead of asking again."""
@@ -36,10 +38,16 @@ class Promise:
     version: Version
     limit: Limit | None
     is_at_pod_listener: bool = False
+    is_for_removed_entry: bool = False
 
     @property
     def client(self) -> str:
         return POD if self.is_at_pod_listener else LOCAL if None in self.users else WITH_SECRET
+
+    def limit_in(self, outage: str) -> Limit | None:
+        """A page is an outage only for a tag that is kept, and at the pod listener so is a 429."""
+        needs_kept_tag = outage == PAGE or (outage == "429" and self.is_at_pod_listener)
+        return self.limit or first_of({Limit.DIGEST_REMOVED: needs_kept_tag and self.is_for_removed_entry})
 
     def __str__(self) -> str:
         return f"{self.version} for {self.client} {self.users} at {self.machine.name}"
@@ -148,6 +156,10 @@ class Ready:
     # For whom
 
     def promises(self, machine: Machine, version: Version) -> list[Promise]:
+        is_removed = self._is_for_removed_entry(machine, version)
+        return [replace(one, is_for_removed_entry=is_removed) for one in self._for_each_client(machine, version)]
+
+    def _for_each_client(self, machine: Machine, version: Version) -> list[Promise]:
         limit = self._limit_of_place(machine, version)
         if version.repository not in self._upstream.once_private:
             is_narrow = any(one.ready().get(version) == "nodes" for one in self._machines)
@@ -255,6 +267,13 @@ class Ready:
         return machine.has_had_access(version) and bool(machine in vouching if is_holder else vouching)
 
     # Limits
+
+    def _is_for_removed_entry(self, machine: Machine, version: Version) -> bool:
+        """Whether a version is ready only for an entry with its digest, which the node's next list no longer has."""
+        if not is_image(version.tag) or version.tag in machine.pinned or machine.has_typo:
+            return False
+        with_digest = id_of_goal("kept", parse_reference(f"{reference_of(version.tag)}@{version.id}"), ALL_FILES)
+        return {one.id for one in self._reports(machine, version)} == {with_digest}
 
     def _limit_of_place(self, machine: Machine, version: Version) -> Limit | None:
         tag = version.tag
