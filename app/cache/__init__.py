@@ -97,7 +97,7 @@ The modules
     one entry     `entry` and its `chunk_table`; `fragments` has what random reads got of missing chunks
     checks        `hashing`, and `checks_ahead` for long reads
     limits        `usage` counts, `capacity` and `eviction` decide without I/O, `evictor` and `disk_watch` act
-    memory        `memory_limit` finds the limit of the process
+    memory        `memory_chunk` is a chunk that is not on disk; `memory_limit` finds the limit of the process
     documents     `document_table`
     files         `layout` has the formats; `open_file` and `ownership` serve rule 3
 """

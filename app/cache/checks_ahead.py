@@ -10,11 +10,11 @@ from eviction, and have no errors to report.
 
 import asyncio
 from collections.abc import Callable, Sequence
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 
 from app.cache.entry import Entry
 from app.cache.hashing import hash_of
-from app.cache.open_file import OpenFile
+from app.cache.open_file import Storage
 from app.concurrency.tasks import Tasks
 from app.concurrency.threads import DISK_THREADS, Threads
 from app.content.byte_range import ByteRange
@@ -77,12 +77,15 @@ class ChecksAhead:
         if not group:
             return
         began = self._clock()
-        places = [(entry.file_of(range(index, index + 1)), entry.span(index)) for index in group]
-        found = await self._threads.disk(_checksums, places)
+        places = [(entry.file_of(index), entry.span(index)) for index in group]
+        with ExitStack() as pins:
+            for index in entry.elsewhere.keys() & group:  # The result would be wrong for a chunk that has moved.
+                pins.enter_context(entry.pinned(index, index + 1))
+            found = await self._threads.disk(_checksums, places)
         for index, checksum in zip(group, found, strict=True):
             if entry.has(index) and checksum == entry.checksum(index):
                 entry.table.set_checked_at(index, max(entry.table.checked_at(index), began))
 
 
-def _checksums(places: Sequence[tuple[OpenFile, ByteRange]]) -> list[bytes | None]:
-    return [hash_of(file.fileno(), span) for file, span in places]
+def _checksums(places: Sequence[tuple[Storage, ByteRange]]) -> list[bytes | None]:
+    return [hash_of(file, span) for file, span in places]

@@ -589,6 +589,8 @@ class ChunkCache:
             return True
         # All callers share one check. A second, slower check could drop the good chunk that replaced a corrupt chunk.
         is_right = await self._checking.ask((entry, index), lambda: self._verify_chunk(entry, index))
+        if is_right and entry.is_foreign(index):  # It has moved to containerd's file since it was hashed.
+            return await self.check(entry, index)
         return is_right and self._has(entry, index)  # It may have been evicted or deleted meanwhile.
 
     def _has(self, entry: Entry, index: int) -> bool:
@@ -610,11 +612,10 @@ class ChunkCache:
             return False
         now = self.clock()
         span = entry.span(index)
-        file = entry.file_of(range(index, index + 1))
+        file = entry.file_of(index)
         with entry.pinned(index, index + 1):
             try:
-                # The thread refers to the file object, because a bare descriptor could be closed and its number reused.
-                found = await self._threads.disk(lambda: hash_of(file.fileno(), span))
+                found = await self._threads.disk(hash_of, file, span)
             except OSError as error:
                 log.warning("chunk %d of %s cannot be read: %s", index, entry.meta.key, error)
                 since = self._unreadable_since.setdefault((entry.meta.key, index), now)
@@ -627,7 +628,10 @@ class ChunkCache:
         if found == entry.checksum(index):
             entry.table.set_checked_at(index, now)
             return True
-        log.warning("chunk %d of %s was corrupted on disk; it is fetched again", index, entry.meta.key)
-        self._corrupt()
+        if index in entry.elsewhere:
+            log.info("chunk %d of %s differs in containerd's file; it is fetched again", index, entry.meta.key)
+        else:
+            log.warning("chunk %d of %s was corrupted on disk; it is fetched again", index, entry.meta.key)
+            self._corrupt()
         self.drop(entry, range(index, index + 1))
         return False

@@ -20,6 +20,7 @@ import time
 import weakref
 from contextlib import suppress
 from dataclasses import dataclass
+from itertools import groupby
 from pathlib import Path
 from typing import Any, NoReturn
 
@@ -43,7 +44,7 @@ from app.cache.layout import (
     record,
     write_whole,
 )
-from app.cache.open_file import DataFile, MemoryFile, OpenFile, nameless
+from app.cache.open_file import DataFile, MemoryFile, OpenFile, Slice, Storage, nameless
 from app.content.byte_range import ByteRange, chunk_range
 from app.content.source import SourceKind
 
@@ -93,8 +94,8 @@ class Entry:
             chunk.
         fragments: small pieces of missing chunks, which were fetched to answer random reads.
         begun: the incomplete chunks whose fetch ended early and can be resumed.
-        elsewhere: the file of each chunk that is stored outside the data file: containerd's file of the layer, or a
-            buffer in memory (`transit`). The chunk has the same offset there as in the data file.
+        elsewhere: the storage of each chunk that is outside the data file: containerd's file of the layer, or memory
+            (`transit`). The chunk has the same offset there as in the data file.
         trace_blocks: how many disk blocks the file of `access_trace` takes.
         is_shared: whether another process, or a socket that peerd 0.1.x has left, may read the data file too. If so, no
             holes are punched into the file, and none of its bytes are overwritten.
@@ -123,7 +124,7 @@ class Entry:
         self._pins: dict[int, int] = _UNUSED
         self.may_grow = True
         self.begun: dict[int, Begun] = _UNUSED
-        self.elsewhere: dict[int, OpenFile] = {}
+        self.elsewhere: dict[int, Storage] = {}
         self.sources: dict[int, SourceKind] = _UNUSED
         self.fragments: Fragments | None = None
         self.table = ChunkTable()
@@ -273,15 +274,29 @@ class Entry:
                 self._retained_file = opened
         return opened
 
-    def file_of(self, chunks: range) -> OpenFile:
-        """Return the open file that contains `chunks`. Their bytes stay valid while the chunks are pinned.
+    def file_of(self, index: int) -> Storage:
+        """Return the open file or the memory that has chunk `index`. The bytes stay valid while the chunk is pinned.
 
-        Raises OSError if the file cannot be opened, or if the chunks are in different files.
+        Raises OSError if the file cannot be opened.
         """
-        file = self.elsewhere.get(chunks.start)
-        if self.elsewhere and any(self.elsewhere.get(index) is not file for index in chunks):
-            raise OSError(f"chunks {chunks.start} to {chunks.stop - 1} of {self.meta.key} are in different files")
-        return file or self.file()
+        return self.elsewhere.get(index) or self.file()
+
+    def slices(self, span: ByteRange) -> list[Slice]:
+        """Return the cached bytes of `span` in as few slices as possible. Raises OSError, as `file_of` does."""
+        slices = []
+        for file, indexes in groupby(span.chunks(self.meta.chunk_size), self.file_of):
+            chunks = list(indexes)
+            start = max(span.start, self.span(chunks[0]).start)
+            stop = min(span.stop, self.span(chunks[-1]).stop)
+            slices.append(Slice(file, start, stop - start, SourceKind.CACHE))
+        return slices
+
+    def is_foreign(self, index: int) -> bool:
+        """Return whether chunk `index` is outside the data file, and has not been checked there.
+
+        containerd may have written other bytes, even private ones. They must not leave the node before a `check`.
+        """
+        return index in self.elsewhere and not self.table.checked_at(index)
 
     def _hold(self, file: OpenFile) -> None:
         """Remember an open file by a weak reference, so that it is reused while in use and closed afterwards."""
@@ -528,7 +543,10 @@ class Entry:
         return _Pinned(self, first, stop)
 
     def pin(self, first: int, stop: int) -> None:
-        """Protect the chunks in `range(first, stop)` from eviction. Each call must be undone by one call of `unpin`."""
+        """Protect the chunks in `range(first, stop)` from eviction. Each call must be undone by one call of `unpin`.
+
+        A pinned chunk also does not move to containerd's file, so a check of the chunk stays valid.
+        """
         self._pins = self._pins or {}
         for index in range(first, stop):
             self._pins[index] = self._pins.get(index, 0) + 1

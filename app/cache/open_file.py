@@ -16,6 +16,8 @@ from pathlib import Path
 from typing import ClassVar, Self
 
 from app import linux
+from app.cache.memory_chunk import MemoryChunk
+from app.concurrency import buffers
 from app.content.source import SourceKind
 
 _FALLOC_FL_KEEP_SIZE = 0x01
@@ -66,6 +68,18 @@ class OpenFile:
             os.dup2(read_only, self._fd, inheritable=False)
         finally:
             os.close(read_only)
+
+    def view(self, offset: int, count: int) -> memoryview:
+        """Read up to `count` bytes at `offset` into a borrowed buffer, and return them. Blocks. Raises OSError.
+
+        The result is empty only at the end of the file.
+        """
+        buffer = buffers.borrow()[:count]
+        return buffer[: os.preadv(self._fd, [buffer], offset)]
+
+    def read(self, offset: int, count: int) -> bytes:
+        """Return the `count` bytes at `offset`, or fewer at the end of the file. Blocks. Raises OSError."""
+        return os.pread(self._fd, count, offset)
 
     def read_without_waiting(self, buffer: memoryview, offset: int) -> int:
         """Read bytes that are already in memory into `buffer`, and return their number.
@@ -184,18 +198,25 @@ def nameless(folder: Path) -> OpenFile:
     return OpenFile(fd)
 
 
+Storage = OpenFile | MemoryChunk
+"""Where the bytes of a chunk are. Both classes have the methods `view`, `read` and `write`."""
+
+
 @dataclass(frozen=True, slots=True)
 class Slice:
-    """`count` bytes at `offset` of an open file. `kind` says where the bytes came from, such as the cache or a peer."""
+    """`count` bytes at `offset` of an open file, or of a chunk in memory.
 
-    file: OpenFile
+    `kind` says where the bytes came from, such as the cache or a peer.
+    """
+
+    file: Storage
     offset: int
     count: int
     kind: SourceKind
 
     def read(self) -> bytes:
         """Read the bytes; only for small slices. Blocks. Raises OSError if the file is too short."""
-        data = os.pread(self.file.fileno(), self.count, self.offset)
+        data = self.file.read(self.offset, self.count)
         if len(data) != self.count:
             raise OSError(errno.EIO, "the file ends before the slice does")
         return data

@@ -264,7 +264,7 @@ class DigestVerifier:
             if not entry.has(index):
                 return fill.slice(fill.span.start, fill.span.stop)
         span = entry.span(index)
-        return Slice(entry.file_of(range(index, index + 1)), span.start, len(span), SourceKind.CACHE)
+        return Slice(entry.file_of(index), span.start, len(span), SourceKind.CACHE)
 
     def _conclude(self, content: Content, entry: Entry, running: _RunningHash) -> None:
         found = running.hash.hexdigest()

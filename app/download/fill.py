@@ -14,14 +14,14 @@ next fill usually resumes after the released bytes. If the chunk's range of the 
 import asyncio
 import contextlib
 import logging
-import os
 import threading
 import time
 from collections.abc import Callable
 
 from app.cache.entry import Entry
 from app.cache.hashing import ChunkHash
-from app.cache.open_file import MemoryFile, OpenFile, Slice
+from app.cache.memory_chunk import MemoryChunk
+from app.cache.open_file import OpenFile, Slice, Storage
 from app.content.byte_range import ByteRange
 from app.content.location import Location
 from app.content.source import Abandoned, Candidate, SourceKind
@@ -67,16 +67,14 @@ class Fill:
         self.position = self.released = self._moved_at = self.span.start
         self.is_cached = True
         self.hash_released = ChunkHash()
-        # The file, and the blob offset at which the file begins. They are one attribute that is replaced as a whole,
-        # because a thread may move the chunk to memory while the event loop reads it.
-        self.where: tuple[OpenFile, int]
+        self.file: Storage  # A thread replaces it if the disk refuses the chunk.
         self._is_useless = False
         try:
             if not entry.is_writable(index):
                 raise OSError("clients may still be reading the bytes that were there before")
-            self.where = entry.file_of(range(index, index + 1)), 0
+            self.file = entry.file_of(index)
         except OSError as error:
-            self.where = (self._memory(error), self.span.start)
+            self.file = self._memory(error)
             self.is_cached = False
         else:
             if (begun := entry.begun.get(index)) is not None:
@@ -93,8 +91,7 @@ class Fill:
 
     def slice(self, start: int, stop: int) -> Slice:
         """Return the bytes from blob offset `start` up to `stop`, which must be at most `released`."""
-        file, base = self.where
-        return Slice(file, start - base, stop - start, self.kind)
+        return Slice(self.file, start, stop - start, self.kind)
 
     async def wait_beyond(self, position: int) -> None:
         """Wait until clients may read bytes after `position`, or the fill has ended. Counts as a waiting client."""
@@ -188,8 +185,8 @@ class Fill:
             # A thread may still be writing, and its bytes must not be erased. If the disk fails here,
             # the space is freed with the entry.
             with self.lock, contextlib.suppress(OSError):
-                file, base = self.where
-                file.punch(self.position - base, self.span.stop - self.position)
+                if isinstance(self.file, OpenFile):
+                    self.file.punch(self.position, self.span.stop - self.position)
         self._notify()
 
     def left_in_file(self) -> tuple[int, ChunkHash | None] | None:
@@ -243,32 +240,29 @@ class Fill:
             self._loop.call_soon_threadsafe(self._notify)
 
     def _write(self, data: bytes | memoryview) -> None:
-        file, base = self.where
-        offset = self.position - base
-        if self.position == self.span.start:
-            file.reserve(offset, len(self.span))
+        if self.position == self.span.start and isinstance(self.file, OpenFile):
+            self.file.reserve(self.position, len(self.span))
             self._has_reserved = True
-        file.write(data, offset)
+        self.file.write(data, self.position)
 
     def _move_to_memory(self, error: OSError) -> None:
-        file, base = self.where
-        had = bytearray(self.position - self.span.start)
+        count = self.position - self.span.start
         try:
-            got = os.preadv(file.fileno(), [had], self.span.start - base)
+            had = self.file.read(self.span.start, count)
             memory = self._memory(error)
-            memory.write(had, 0)
+            memory.write(had, self.span.start)
         except OSError as worse:
             raise SourceUnavailable(f"no room for chunk {self.index}: {worse}") from worse
-        if got != len(had):
+        if len(had) != count:
             raise SourceUnavailable(f"chunk {self.index} can neither be written to disk nor read back: {error}")
-        self.where = (memory, self.span.start)
+        self.file = memory
         self.is_cached = False
         self._moved_at = self.released
 
-    def _memory(self, error: OSError) -> OpenFile:
-        """Log why the chunk cannot be written to disk, and return a file in memory to use instead."""
+    def _memory(self, error: OSError) -> MemoryChunk:
+        """Log why the chunk cannot be written to disk, and return the memory to use instead."""
         log.warning("chunk %d of %s could not be written to disk: %s", self.index, self.entry.meta.key, error)
-        return MemoryFile("chunk")
+        return MemoryChunk(self.span)
 
 
 class FillSink:

@@ -31,8 +31,8 @@ import logging
 import time
 import weakref
 from collections.abc import Callable
-from contextlib import AbstractContextManager, nullcontext
-from dataclasses import dataclass
+from contextlib import AbstractContextManager, nullcontext, suppress
+from dataclasses import dataclass, field
 
 from app.cache.chunk_cache import ChunkCache
 from app.cache.entry import Entry
@@ -41,7 +41,7 @@ from app.content.location import Location, same_access
 from app.content.source import Content, Demand, SourceSelector
 from app.download import range_sizes
 from app.download.downloader import Downloader
-from app.download.fetch import LOOK_SECONDS, Unwatched
+from app.download.fetch import CHECK_SECONDS, LOOK_SECONDS, Unwatched
 from app.download.fill import Fill
 from app.download.host_queues import PREFETCHES, Host
 from app.download.parallelism import MOST
@@ -124,6 +124,8 @@ class _PrefetchPlan:
         scanned: how many consecutive chunks the latest client has read. That client will probably read on, so this many
             workers continue to prefetch even during a `PrefetchPause`.
         file_order: the file's number in the order in which files were started.
+        waiting: held by the one worker that waits until more may be fetched. The other workers wait behind it.
+        progressed: wakes that worker, when a client has advanced or a fetch has ended.
     """
 
     content: Content
@@ -134,6 +136,8 @@ class _PrefetchPlan:
     file_order: int
     link_share: float = 1.0
     has_failed: bool = False
+    waiting: asyncio.Lock = field(default_factory=asyncio.Lock)
+    progressed: asyncio.Event = field(default_factory=asyncio.Event)
 
     @property
     def has_lead(self) -> bool:
@@ -213,6 +217,11 @@ class Prefetcher:
         self._tasks.create_task(self._fill(content, entry), name=f"prefetch {content.key}")
         return True
 
+    def note_progress(self, entry: Entry) -> None:
+        """Record that a client of `entry` has advanced or left, so that prefetching may be able to continue."""
+        if (plan := self._plans.get(entry)) is not None:
+            plan.progressed.set()
+
     def take_denial(self, content: Content, entry: Entry) -> PeerdError | None:
         """Return the error that stopped prefetching, if upstream denied this client's credential; otherwise None.
 
@@ -244,15 +253,28 @@ class Prefetcher:
         The worker must fetch inside the returned context manager, so that `PrefetchPause` can count the fetch.
         """
         plan = self._plans[entry]
-        while not self._is_over(entry) and self._downloader.cursors.fits(entry):
-            if self._may_fetch(entry):
-                if plan.whole or worker < plan.scanned:
-                    break
-                # A worker with a higher number may never get a turn from the host.
-                if worker < PREFETCHES and self._pause.may_begin():
-                    return self._pause.running()
+        while await self._wait_for_room(entry) and not (plan.whole or worker < plan.scanned):
+            # A worker with a higher number may never get a turn from the host.
+            if worker < PREFETCHES and self._pause.may_begin():
+                return self._pause.running()
             await asyncio.sleep(LOOK_SECONDS * (1 + worker))
         return nullcontext()
+
+    async def _wait_for_room(self, entry: Entry) -> bool:
+        """Wait until another chunk may be prefetched, and return True. Return False if prefetching must end instead.
+
+        Room usually comes from the progress of the entry's clients. Other causes are noticed within CHECK_SECONDS.
+        """
+        plan = self._plans[entry]
+        async with plan.waiting:
+            while not self._is_over(entry) and self._downloader.cursors.fits(entry):
+                if self._may_fetch(entry):
+                    return True
+                plan.progressed.clear()
+                with suppress(TimeoutError):
+                    async with asyncio.timeout(CHECK_SECONDS):
+                        await plan.progressed.wait()
+        return False
 
     async def _work(self, content: Content, entry: Entry, host: Host, worker: int) -> None:
         plan = self._plans[entry]
@@ -279,6 +301,7 @@ class Prefetcher:
                         await asyncio.sleep(busy_seconds(postponed, self._fetch_seconds))
             # If other fetches have planned all chunks, wait for one to end: it may leave some of its chunks unfetched.
             fill = fill or await self._downloader.any_fetch_ended(entry)
+            plan.progressed.set()
             if _is_postponed(fill):
                 postponed += 1
             elif fill.error is None and fill.is_cached:
@@ -288,6 +311,7 @@ class Prefetcher:
             else:
                 self._stop(plan, fill)
                 return
+            del fill  # Its chunk may be in memory, which must not stay occupied while this worker waits.
 
     def _stop(self, plan: _PrefetchPlan, failed: Fill) -> None:
         log.info("stopped prefetching %s at chunk %d: %s", plan.content.key, failed.index, failed.error or "not cached")

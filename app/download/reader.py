@@ -107,8 +107,8 @@ class Reading:
     async def slices(self, wanted: ByteRange | None = None) -> AsyncGenerator[Slice, None]:
         """Yield the bytes of `wanted`, or of the whole content if it is None, as slices in order.
 
-        A slice is a range of an open file, and is ready to be sent when it is yielded. Close the generator when the
-        client disconnects.
+        A slice is a range of an open file or of a chunk in memory, and is ready to be sent when it is yielded. Close
+        the generator when the client disconnects.
 
         Raises:
             Unobtainable, ContentChanged, DigestMismatch, UpstreamError, ContentUnknown: the rest cannot be obtained.
@@ -127,6 +127,7 @@ class Reading:
                 rest = ByteRange(position, wanted.stop)
                 if read.held_back is not None and index >= read.held_back:
                     cursor.needs_all = True
+                    self._reader.note_progress(entry)
                     await self._verify(read)
                 if read.is_random and (fragment := await self._fragment(index, rest)) is not None:
                     yield fragment
@@ -138,7 +139,7 @@ class Reading:
                     self._check_ahead(read, range(stop, cursor.stop))
                     count = min(wanted.stop, entry.span(stop - 1).stop) - position
                     with entry.pinned(index, stop), cursors.borrowing(stop - index - 1):
-                        yield Slice(entry.file_of(range(index, stop)), position, count, entry.origin(index))
+                        yield Slice(entry.file_of(index), position, count, entry.origin(index))
                         entry.touch(index, stop, cache.clock())
                     position += count
                 elif not self._was_replaced(index):
@@ -208,6 +209,7 @@ class Reading:
         downloader = self._reader.downloader
         done = index if read.held_back is None else await self._reader.verifier.keep_up(self.content, self.entry, index)
         downloader.cursors.release(cursor, done)
+        self._reader.note_progress(self.entry)
         downloader.look_ahead(cursor, index, is_prefetched=read.is_prefetched)
 
     async def _check(self, read: _Read, index: int) -> bool:
@@ -351,6 +353,11 @@ class Reader:
             asyncio.get_running_loop().call_later(SAVE_SECONDS, _save_trace, self.cache, weakref.ref(entry))
         return streak
 
+    def note_progress(self, entry: Entry) -> None:
+        """Record that a client has advanced or left, so that memory is freed and more chunks can be prefetched."""
+        self.cache.transit.note_progress(entry)
+        self.prefetcher.note_progress(entry)
+
     def end_reading(self, entry: Entry) -> None:
         """Record that a client has stopped reading the entry.
 
@@ -358,6 +365,7 @@ class Reader:
         """
         entry.readers -= 1
         entry.last_read = self.cache.clock()
+        self.note_progress(entry)
         # Clients can receive a chunk before it is cached, so an entry with a fetch in progress is not empty.
         is_empty = entry.meta.size and not (entry.present or entry.fragments or self.downloader.pending(entry))
         if not entry.readers and (is_empty or not (entry.may_grow or entry.whole)):
@@ -385,7 +393,7 @@ class Reader:
         if stop == meta.size and meta.digest is not None and not meta.verified:
             return None  # `Reading` holds the end back until the whole is verified.
         if self.slice_stop(entry, first, end) == end:
-            held: Slice | None = Slice(entry.file_of(range(first, end)), start, stop - start, entry.origin(first))
+            held: Slice | None = Slice(entry.file_of(first), start, stop - start, entry.origin(first))
         else:
             held = None if entry.fragments is None else entry.fragments.read(ByteRange(start, stop))
         if held is None:

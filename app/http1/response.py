@@ -13,7 +13,7 @@ import threading
 import time
 from collections.abc import Callable, Mapping
 
-from app.concurrency.buffers import BUFFER_BYTES, borrowed
+from app.concurrency.buffers import BUFFER_BYTES, borrow
 from app.http1.connection import NOT_YET, Connection
 from app.http1.parsing import NotHttp, Parsed
 
@@ -121,7 +121,7 @@ class Response:
         enough_bytes: int = BUFFER_BYTES,
         seconds_max: float = math.inf,
     ) -> None:
-        """Pass the body, or its next `size_max` bytes, to `write`, in buffers that are only valid during each call.
+        """Pass the body, or its next `size_max` bytes, to `write`, which may keep the buffers that it gets.
 
         Each call gets all bytes that have arrived, as far as they fit into a buffer. If fewer than `enough_bytes` have
         arrived, this waits at most `seconds_max` for more. Bytes that arrived before a connection error are passed on
@@ -132,9 +132,12 @@ class Response:
             OSError: the connection failed, or ended within a chunked body. For other bodies, see `length`.
             NotHttp: a chunked body is invalid.
         """
-        left = sys.maxsize if size_max is None else size_max
-        while left and not self.is_over:
-            left -= self._copy_piece(write, min(left, self.length or left, BUFFER_BYTES), enough_bytes, seconds_max)
+        stop = sys.maxsize if size_max is None else size_max
+        copied = 0
+        while copied < stop and not self.is_over:
+            # End at a multiple of the buffer's size, so that the cache can keep the buffer as a whole chunk.
+            size = min(stop - copied, self.length or stop, BUFFER_BYTES - copied % BUFFER_BYTES)
+            copied += self._copy_piece(write, size, enough_bytes, seconds_max)
 
     def _copy_piece(self, write: Callable[[memoryview], None], size: int, enough: int, seconds_max: float) -> int:
         """Pass up to `size` bytes to `write` in one call, and return their number."""
@@ -145,22 +148,22 @@ class Response:
         silent_at = now + self.silence_seconds
         if not self._parsed.is_chunked and (missing := enough - len(self._parsed.body)) > 0:
             self._connection.collect(missing, min(due_at, self._until) - now, is_drained=False)
-        with borrowed() as buffer:
-            try:
-                while not self._fill(buffer[:size]) and self._filled < enough:
-                    now = time.monotonic()
-                    if now >= due_at and self._filled:
-                        break
-                    self._check_deadline(now)
-                    if now >= silent_at:
-                        raise TimeoutError("timed out")
-                    missing = 1 if self._parsed.is_chunked or now >= due_at else enough - self._filled
-                    until = min(due_at if now < due_at else silent_at, self._until)
-                    self._connection.collect(missing, until - now, is_drained=True)
-            except OSError:
-                self._pass_on(buffer, write)
-                raise
-            return self._pass_on(buffer, write)
+        buffer = borrow()
+        try:
+            while not self._fill(buffer[:size]) and self._filled < enough:
+                now = time.monotonic()
+                if now >= due_at and self._filled:
+                    break
+                self._check_deadline(now)
+                if now >= silent_at:
+                    raise TimeoutError("timed out")
+                missing = 1 if self._parsed.is_chunked or now >= due_at else enough - self._filled
+                until = min(due_at if now < due_at else silent_at, self._until)
+                self._connection.collect(missing, until - now, is_drained=True)
+        except OSError:
+            self._pass_on(buffer, write)
+            raise
+        return self._pass_on(buffer, write)
 
     def _fill(self, piece: memoryview) -> bool:
         """Add the bytes that have arrived to `piece`. Returns whether it is full or the body has ended."""

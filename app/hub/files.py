@@ -156,7 +156,7 @@ class HubFiles:
         at_nodes = replace(found, content=replace(found.content, location=None))
 
         def add(part: Slice) -> None:
-            for data in read_buffers(part.file.fileno(), ByteRange(part.offset, part.offset + part.count)):
+            for data in read_buffers(part.file, ByteRange(part.offset, part.offset + part.count)):
                 hashed.update(data)
                 start.extend(data[: START_BYTES - len(start)])
 

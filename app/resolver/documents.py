@@ -6,7 +6,6 @@ request for its digest alone does not find it.
 """
 
 import logging
-import os
 import sys
 from collections.abc import AsyncGenerator, Callable, Sequence
 from contextlib import aclosing
@@ -127,7 +126,7 @@ class Documents:
                     async for cached in slices:
                         stop = cached.offset + cached.count
                         for offset in range(cached.offset, stop, _BUFFER_BYTES):
-                            yield os.pread(cached.file.fileno(), min(_BUFFER_BYTES, stop - offset), offset)
+                            yield cached.file.read(offset, min(_BUFFER_BYTES, stop - offset))
 
     async def _known_to_others(self, keys: Sequence[ContentKey]) -> Stat | None:
         """Return the size and media type of a document that other nodes or containerd have; otherwise None."""
@@ -146,8 +145,7 @@ def bytes_of(entry: Entry, count_max: int = sys.maxsize) -> bytes:
     stop = min(entry.meta.size, count_max)
     chunks = []
     for index, start in enumerate(range(0, stop, entry.meta.chunk_size)):
-        file = entry.file_of(range(index, index + 1))  # The variable keeps the file open.
-        chunks.append(os.pread(file.fileno(), min(entry.meta.chunk_size, stop - start), start))
+        chunks.append(entry.file_of(index).read(start, min(entry.meta.chunk_size, stop - start)))
     return b"".join(chunks)
 
 

@@ -14,8 +14,7 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 
-from app.cache.open_file import OpenFile
-from app.concurrency.buffers import borrowed
+from app.cache.open_file import OpenFile, Storage
 from app.content.byte_range import ByteRange
 
 THREADS = 16
@@ -30,7 +29,7 @@ _THREADS = ThreadPoolExecutor(THREADS, "copying")
 _FREE_THREADS = threading.Semaphore(THREADS)
 
 
-async def copy_in_thread(file: OpenFile, span: ByteRange, socket_fd: int) -> int:
+async def copy_in_thread(file: Storage, span: ByteRange, socket_fd: int) -> int:
     """Send bytes from the start of `span` to a non-blocking socket, and return their number, which may be 0.
 
     Nothing else may write to the socket meanwhile. After an error or a cancellation, it is unknown how many bytes were
@@ -54,17 +53,17 @@ async def copy_in_thread(file: OpenFile, span: ByteRange, socket_fd: int) -> int
         _FREE_THREADS.release()
 
 
-def _copy(file: OpenFile, span: ByteRange, connection: OpenFile, has_ended: threading.Event) -> int:
+def _copy(file: Storage, span: ByteRange, connection: OpenFile, has_ended: threading.Event) -> int:
     """Send bytes from the start of `span` for at most TURN_SECONDS, and return their number. This call blocks."""
     deadline = time.monotonic() + TURN_SECONDS
     writable = select.poll()
     writable.register(connection, select.POLLOUT)
     position = span.start
-    with borrowed() as buffer, suppress(OSError):
-        unsent = buffer[:0]
+    unsent = memoryview(b"")
+    with suppress(OSError):
         while position < span.stop and (seconds := deadline - time.monotonic()) > 0 and writable.poll(1000 * seconds):
             if not unsent:
-                unsent = buffer[: os.preadv(file.fileno(), [buffer[: span.stop - position]], position)]
+                unsent = file.view(position, span.stop - position)
             # Check this after the read: once the caller has ended, the bytes may have been evicted and be wrong.
             if not unsent or has_ended.is_set():
                 break

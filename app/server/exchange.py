@@ -4,7 +4,6 @@ The application may send a slice, which is a range of an open file. This module 
 """
 
 import asyncio
-import os
 import re
 import socket
 import struct
@@ -14,6 +13,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
 
+from app.cache.memory_chunk import MemoryChunk
 from app.cache.open_file import Slice
 from app.content.byte_range import ByteRange
 from app.server.copying import copy_in_thread
@@ -269,7 +269,7 @@ class Exchange:
         await self._ready()
         share = max(SEND_BYTES_MIN, ALL_SENDS_BYTES // len(self._listener.responses))
         count = min(stop - offset, SEND_BYTES_MAX, share)
-        if count <= LOOP_BYTES_MAX and (data := _from_page_cache(part, offset, count)):
+        if data := _without_waiting(part, offset, count, share):
             self._turn_bytes += len(data)
         else:
             data = await asyncio.get_running_loop().run_in_executor(_READERS, _read, part, offset, count)
@@ -292,8 +292,16 @@ class Exchange:
             self._wire.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, linger)
 
 
-def _from_page_cache(part: Slice, offset: int, count: int) -> bytes | memoryview:
-    """Return as many of the `count` bytes at `offset` as can be read without waiting for the disk, possibly none."""
+def _without_waiting(part: Slice, offset: int, count: int, share: int) -> bytes | memoryview:
+    """Return as many of the `count` bytes at `offset` as the event loop itself may read, possibly none.
+
+    The result occupies at most `share` bytes of memory.
+    """
+    if isinstance(part.file, MemoryChunk):
+        data = part.file.view(offset, count)
+        return data if memoryview(data.obj).nbytes <= share else bytes(data)
+    if count > LOOP_BYTES_MAX:
+        return b""
     buffer = memoryview(bytearray(count))
     try:
         return buffer[: part.file.read_without_waiting(buffer, offset)]
@@ -307,7 +315,7 @@ def _read(part: Slice, offset: int, count: int) -> bytes:
     Raises BodyBrokenOff if the file is unreadable or too short.
     """
     try:
-        data = os.pread(part.file.fileno(), count, offset)
+        data = part.file.read(offset, count)
     except OSError as error:
         raise BodyBrokenOff(f"the cache's file is unreadable: {error}") from error
     if not data:

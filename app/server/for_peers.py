@@ -8,7 +8,6 @@ neither a task nor a thread. Nodes do not pipeline requests, and all responses h
 import asyncio
 import logging
 import math
-import os
 import socket
 import ssl
 from collections.abc import AsyncIterator, Awaitable, Callable
@@ -21,7 +20,6 @@ from urllib.parse import unquote
 import httptools
 
 from app.cache.open_file import Slice
-from app.concurrency.buffers import borrowed
 from app.response_outcome import ClientLeft, ClientStalled
 from app.server import limits
 from app.server.certificates import Certificates
@@ -413,19 +411,18 @@ def _send_file(wire: socket.socket, head: bytes, part: Slice) -> None:
     offset = part.offset
     stop = part.offset + part.count
     try:
-        with borrowed() as buffer:
-            while offset < stop:
-                buffer[: len(head)] = head
-                try:
-                    count = os.preadv(part.file.fileno(), [buffer[len(head) :][: stop - offset]], offset)
-                except OSError as error:
-                    raise BodyBrokenOff(f"the cache's file is unreadable: {error}") from error
-                if not count:
-                    raise BodyBrokenOff("the cache's file is too short")
-                filled = buffer[: len(head) + count]
-                for start in range(0, len(filled), TAKE_BYTES):
-                    wire.sendall(filled[start : start + TAKE_BYTES])
-                head = b""
-                offset = offset + count
+        while offset < stop:
+            try:
+                data = part.file.view(offset, stop - offset)
+            except OSError as error:
+                raise BodyBrokenOff(f"the cache's file is unreadable: {error}") from error
+            if not data:
+                raise BodyBrokenOff("the cache's file is too short")
+            offset += len(data)
+            if head:
+                wire.sendall(head + data[:TAKE_BYTES])
+                head, data = b"", data[TAKE_BYTES:]
+            for start in range(0, len(data), TAKE_BYTES):
+                wire.sendall(data[start : start + TAKE_BYTES])
     finally:
         wire.setblocking(False)

@@ -26,7 +26,7 @@ from app.cache.open_file import Slice
 from app.concurrency.threads import Threads
 from app.content.byte_range import chunk_range
 from app.content.key import ContentKey, common_name
-from app.content.source import Content, PeerTrace, SourceKind
+from app.content.source import Content, PeerTrace
 from app.download.random_reads import BATCH_FRAGMENTS_MAX
 from app.errors import SourceLied
 from app.swarm import protocol
@@ -147,16 +147,16 @@ class TraceRoutes:
         with ExitStack() as stack:
             for fragment in fragments:
                 span = chunk_range(fragment, entry.meta.size, FRAGMENT_BYTES)
-                found = None if entry.fragments is None else entry.fragments.slice(span)
-                if found is None:
-                    chunks = span.chunks(entry.meta.chunk_size)
-                    entry.pin(chunks.start, chunks.stop)
-                    stack.callback(entry.unpin, chunks.start, chunks.stop)
-                    for index in chunks:
-                        if not await check_anew(self.cache, entry, index):
-                            raise FileNotFoundError(f"chunk {index} is not cached")
-                    found = Slice(entry.file_of(chunks), span.start, len(span), SourceKind.CACHE)
-                slices.append(found)
+                if entry.fragments is not None and (found := entry.fragments.slice(span)) is not None:
+                    slices.append(found)
+                    continue
+                chunks = span.chunks(entry.meta.chunk_size)
+                entry.pin(chunks.start, chunks.stop)
+                stack.callback(entry.unpin, chunks.start, chunks.stop)
+                for index in chunks:
+                    if not await check_anew(self.cache, entry, index):
+                        raise FileNotFoundError(f"chunk {index} is not cached")
+                slices += entry.slices(span)
             return await self.threads.disk(_with_checksum, slices)
 
 

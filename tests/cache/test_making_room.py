@@ -51,12 +51,9 @@ async def test_chunk_evicted_after_a_shared_check_is_fetched_again(tmp_path: Pat
 
 async def test_caching_resumes_after_the_disk_was_full(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     data = pattern(40 * CHUNK)
-    reserve = OpenFile.reserve
 
-    def full(file: OpenFile, offset: int, count: int) -> None:
-        if not os.readlink(f"/proc/self/fd/{file.fileno()}").startswith("/memfd"):
-            raise OSError(errno.ENOSPC, "No space left on device")
-        reserve(file, offset, count)
+    def full(*_: object) -> None:
+        raise OSError(errno.ENOSPC, "No space left on device")
 
     async with running_core(tmp_path, [FakeSource(data)], chunk_size=CHUNK) as core:
         content, entry = core.content(data)

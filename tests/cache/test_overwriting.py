@@ -68,7 +68,9 @@ async def test_failed_fetch_resumes_at_the_same_byte(tmp_path: Path) -> None:
         assert source.fetched == [(0, ByteRange(600, 2000))]
 
 
-async def test_fetch_without_file_descriptors_pins_nothing(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_chunk_passes_through_memory_if_no_file_can_be_opened(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     def fail(*_: object) -> None:
         raise OSError(errno.EMFILE, "Too many open files")
 
@@ -77,9 +79,7 @@ async def test_fetch_without_file_descriptors_pins_nothing(tmp_path: Path, monke
         content, entry = core.content(data)
         with monkeypatch.context() as patch:
             patch.setattr(Entry, "file", fail)
-            patch.setattr(os, "memfd_create", fail, raising=False)
-            with pytest.raises(OSError, match="Too many open files"):
-                core.downloader.join(content, entry, 0)
+            assert await core.read(content, entry) == data
         await core.assert_nothing_is_left_behind()
 
 

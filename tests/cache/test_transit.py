@@ -6,7 +6,7 @@ import os
 import threading
 import time
 import weakref
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import aclosing, asynccontextmanager
 from dataclasses import dataclass, replace
@@ -20,7 +20,7 @@ from app.cache.entry import Entry
 from app.cache.hashing import hash_of
 from app.cache.layout import disk_of
 from app.cache.open_file import DataFile, OpenFile
-from app.cache.transit import files, layers
+from app.cache.transit import layers
 from app.cache.transit.layers import RETRY_SECONDS, SAME_PULL_SECONDS
 from app.cache.transit.states import CALM_SECONDS, LISTING_SECONDS_MAX, STALL_SECONDS
 from app.cache.transit.window import WINDOW_BYTES_MAX, window_bytes
@@ -50,13 +50,12 @@ CHUNK = 4096
 CHUNKS, WINDOW_CHUNKS = 100, 48
 DATA = pattern(CHUNKS * CHUNK - 7)
 HALF = CHUNKS // 2
+PAUSE_SECONDS = 0.002
 
 
 @pytest.fixture
 def quick_polls(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(layers, "BUSY_POLL_SECONDS", 0.002)
-    monkeypatch.setattr(layers, "IDLE_POLL_SECONDS", 0.002)
-    monkeypatch.setattr("app.download.prefetch.LOOK_SECONDS", 0.002)
+    monkeypatch.setattr(layers, "LOOK_SECONDS", PAUSE_SECONDS)
 
 
 def refuse(*_: object) -> None:
@@ -65,7 +64,7 @@ def refuse(*_: object) -> None:
 
 def takes_time(behaviour: Behaviour, data: bytes, span: ByteRange, sink: Sink) -> None:
     """Send the bytes after a pause, so that the order of the runs does not depend on how threads are scheduled."""
-    time.sleep(layers.BUSY_POLL_SECONDS)
+    time.sleep(PAUSE_SECONDS)
     good(behaviour, data, span, sink)
 
 
@@ -87,7 +86,7 @@ class Layer:
                 while file.tell() < stop:
                     data = (await anext(slices)).read()[: stop - file.tell()]
                     file.write(changed[file.tell() :][: len(data)] or data)
-                    await asyncio.sleep(1.5 * layers.BUSY_POLL_SECONDS)  # The window would otherwise overflow.
+                    await asyncio.sleep(1.5 * PAUSE_SECONDS)  # containerd is slower than the source.
         await self.core.settled()
         await self.looked()
 
@@ -100,13 +99,10 @@ class Layer:
         return Layer(self.core, replace(content, is_for_containerd=True), entry, self.path.with_name(name))
 
     async def looked(self) -> None:
-        """Wait until the layer's task has examined containerd's file, and has made a whole round after that."""
+        """Wait until the task of a layer has made a whole round."""
         transit = self.core.cache.transit
-        with patch.object(transit, "_look", wraps=transit._look) as look:
-            await until(lambda: not len(transit) or look.called)
-            await until(lambda: not any(one.file and one.next_to_examine() for one in transit._layers.values()))
-            look.reset_mock()
-            await until(lambda: not len(transit) or look.call_count > 1)
+        with patch.object(transit, "_situation", wraps=transit._situation) as look:
+            await until(lambda: not len(transit) or look.call_count > 2 * len(transit))
             look.reset_mock()  # Its calls refer to the layer's files.
 
     async def after(self, seconds: float) -> None:
@@ -125,6 +121,7 @@ class Layer:
         await until(lambda: not any(task.get_name().startswith("transit of") for task in asyncio.all_tasks()))
         assert not len(self.core.cache.transit)
         assert not self.entry.elsewhere
+        await until(lambda: not self.core.cache.transit._window)
         assert self.core.cache.usage.deleted_bytes == 0
 
     @property
@@ -167,8 +164,28 @@ async def test_layer_larger_than_the_window_is_served_but_not_written(tmp_path: 
         await layer.after(LISTING_SECONDS_MAX - 1)
         assert await layer.read() == bytes_of(layer.entry) == DATA
         assert (layer.written, layer.received, layer.entry.verified) == (0, len(DATA), True)
-        (memory,) = (one.window.memory for one in layer.core.cache.transit._layers.values())
-        await until(lambda: os.fstat(memory.fileno()).st_blocks * 512 <= CHUNK)
+        assert not layer.core.cache.transit._window
+
+
+async def test_progress_of_containerd_drives_the_window_and_prefetching(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for timer in ("app.cache.transit.layers.LOOK_SECONDS", "app.download.prefetch.CHECK_SECONDS"):
+        monkeypatch.setattr(timer, 3600)
+    monkeypatch.setattr("app.download.range_sizes.PULLED_RANGE_BYTES_MAX", 4 * CHUNK)
+    async with new_layer(tmp_path) as layer:
+        transit = layer.core.cache.transit
+        with (
+            layer.path.open("ab", buffering=0) as file,
+            layer.core.reader.reading(layer.content, layer.entry) as reading,
+        ):
+            layer.begin()
+            async for part in reading.slices():
+                await asyncio.sleep(1)
+                assert layer.entry.present >= min(CHUNKS, file.tell() // CHUNK + WINDOW_CHUNKS // 2)
+                assert len(transit._window) <= WINDOW_CHUNKS
+                file.write(part.read())
+        assert (layer.path.read_bytes(), layer.written, layer.received) == (DATA, 0, len(DATA))
 
 
 async def test_layer_is_not_hashed_while_containerd_unpacks_it(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -312,14 +329,23 @@ async def test_resumed_pull_finds_the_chunks_of_a_former_process(tmp_path: Path)
         assert layer.received == len(DATA) - HALF * CHUNK
 
 
-async def test_other_bytes_in_the_file_of_containerd_are_never_served(tmp_path: Path) -> None:
+@pytest.mark.parametrize("is_kept", [False, True], ids=["read", "kept"])
+async def test_other_bytes_in_the_file_of_containerd_are_never_served(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture, is_kept: bool
+) -> None:
     """Otherwise a client that names the digest of a private layer would get that from containerd's file."""
+    caplog.set_level("INFO")
+    wrong = HALF // 4
     async with new_layer(tmp_path) as layer:
-        await layer.pull(HALF // 4, changed=pattern(len(DATA), seed=1))
+        await layer.pull(wrong, changed=pattern(len(DATA), seed=1))
+        if is_kept:
+            await layer.keep()
+            assert not any(map(layer.entry.has, range(wrong)))
         assert await layer.read() == DATA
         await layer.after(STALL_SECONDS)
         await layer.ended()
-        assert (layer.written, layer.received) == (CHUNKS, len(DATA))
+        assert (await layer.read(), layer.received) == (DATA, len(DATA) + wrong * CHUNK)
+        assert "differs in containerd's file" in caplog.text
 
 
 @pytest.mark.parametrize("is_asked_at_once", [False, True], ids=["later", "at once"])
@@ -333,52 +359,65 @@ async def test_truncated_file_is_not_read(tmp_path: Path, is_asked_at_once: bool
         assert await layer.read() == layer.path.read_bytes() == DATA
 
 
-async def test_file_that_is_truncated_while_it_is_hashed_is_not_read(tmp_path: Path) -> None:
-    hashed, truncated = threading.Event(), threading.Event()
-    checksums_in = files.checksums_in
-
-    def slowly(file: OpenFile, spans: Sequence[ByteRange]) -> list[bytes | None]:
-        found = checksums_in(file, spans)
-        hashed.set()
-        truncated.wait(10)
-        return found
-
-    async with new_layer(tmp_path) as layer:
+@asynccontextmanager
+async def layer_in_window(folder: Path) -> AsyncIterator[Layer]:
+    """The first WINDOW_CHUNKS chunks are in memory, and containerd's file is empty."""
+    async with new_layer(folder) as layer:
         layer.path.touch()
         layer.begin()
         await layer.read()
         await layer.core.settled()
-        with patch.object(files, "checksums_in", slowly):
-            layer.path.write_bytes(DATA[:CHUNK])
-            await until(hashed.is_set)
-            layer.path.write_bytes(b"")
-            layer.begin()
-            truncated.set()
+        yield layer
+
+
+async def test_pinned_chunk_stays_where_it_was_checked(tmp_path: Path) -> None:
+    async with layer_in_window(tmp_path) as layer:
+        with layer.entry.pinned(0, 1):
+            layer.path.write_bytes(bytes(len(DATA)))
             await layer.looked()
+            assert layer.entry.file_of(0).read(0, CHUNK) == DATA[:CHUNK]
+            assert (len(layer.core.cache.transit._window), layer.written) == (1, CHUNKS - WINDOW_CHUNKS)
+        await layer.looked()
+        assert not layer.core.cache.transit._window
+
+
+@pytest.mark.parametrize("is_ahead", [False, True], ids=["for a client", "ahead of a client"])
+async def test_check_does_not_count_for_a_chunk_that_moves_meanwhile(tmp_path: Path, is_ahead: bool) -> None:
+    """Chunk n moves to a file with other bytes, n turns of the event loop after its check has begun."""
+
+    async def at_once(function: Callable[..., object], *arguments: object) -> object:
+        result = function(*arguments)
+        await asyncio.sleep(0)
+        return result
+
+    async def read_if_right(index: int) -> bytes | None:
+        if is_ahead:
+            cache.checks_ahead.start(entry, range(index, index + 1))
+            await cache.checks_ahead.wait(entry, index)
+        return entry.file_of(index).read(index * CHUNK, CHUNK) if await cache.check(entry, index) else None
+
+    async with layer_in_window(tmp_path) as layer:
+        cache, entry = layer.core.cache, layer.entry
+        with patch.object(layer.core.threads, "disk", at_once):
+            for index in range(12):
+                entry.distrust(index, index + 1)
+                reading = asyncio.create_task(read_if_right(index))
+                for _ in range(index):
+                    await asyncio.sleep(0)
+                os.truncate(layer.path, (index + 1) * CHUNK)
+                cache.transit.note_progress(entry)
+                assert await reading in (DATA[index * CHUNK :][:CHUNK], None)
+
+
+async def test_dropped_chunk_keeps_its_bytes_and_its_place_in_the_window_for_a_reader(tmp_path: Path) -> None:
+    async with layer_in_window(tmp_path) as layer:
+        (being_sent,) = layer.entry.slices(ByteRange(0, CHUNK))
+        layer.core.cache.drop(layer.entry, range(1))
         assert await layer.read() == DATA
-
-
-async def test_chunk_that_is_fetched_again_while_its_memory_is_freed_keeps_its_bytes(tmp_path: Path) -> None:
-    freeing, fetched = threading.Event(), threading.Event()
-    free = files.free
-
-    def late(memory: OpenFile, spans: Sequence[ByteRange]) -> None:
-        freeing.set()
-        fetched.wait(10)
-        free(memory, spans)
-
-    async with new_layer(tmp_path) as layer:
-        layer.path.touch()
-        layer.begin()
-        await layer.read()
-        await layer.core.settled()
-        with patch.object(files, "free", late):
-            layer.core.cache.drop(layer.entry, range(1))
-            await until(freeing.is_set)
-            await layer.read()
-            fetched.set()
-            await layer.looked()
-        assert await layer.read() == DATA
+        assert being_sent.read() == DATA[:CHUNK]
+        assert 0 not in layer.entry.elsewhere, "the window was still full"
+        del being_sent
+        assert len(layer.core.cache.transit._window) == WINDOW_CHUNKS - 1
 
 
 async def test_deleted_file_is_not_copied_while_another_image_is_pulled(tmp_path: Path) -> None:
@@ -559,7 +598,7 @@ async def test_transit_that_fails_leaves_nothing_open(tmp_path: Path, caplog: py
             await until(lambda: not len(cache.transit))
             assert list(entry.elsewhere) == [last]
             entry.elsewhere[last].write(DATA[last * CHUNK :], last * CHUNK)
-            cache.commit(entry, last, hash_of(entry.elsewhere[last].fileno(), entry.span(last)))
+            cache.commit(entry, last, hash_of(entry.elsewhere[last], entry.span(last)))
         await until(lambda: not (entry.elsewhere or deleted()))
         await layer.ended()
         assert "loses the chunks" in caplog.text

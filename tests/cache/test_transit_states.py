@@ -22,7 +22,7 @@ COPIES = {TransitStep.COPY_WINDOW, TransitStep.COPY_SLOWLY, TransitStep.COPY_KEP
 
 
 @pytest.mark.parametrize(
-    ("examined", "has_readers", "now", "state"),
+    ("stored", "has_readers", "now", "state"),
     [
         (1, False, STALL_SECONDS - 1, LayerState.PULLING),
         (1, False, STALL_SECONDS, LayerState.RESTING),
@@ -32,8 +32,8 @@ COPIES = {TransitStep.COPY_WINDOW, TransitStep.COPY_SLOWLY, TransitStep.COPY_KEP
         (2, False, LISTING_SECONDS_MAX, LayerState.ABANDONED),
     ],
 )
-def test_state_of_an_existing_file(examined: int, has_readers: bool, now: float, state: LayerState) -> None:
-    attempt = StoreAttempt(chunks=2, stored=examined, resumed_at=0, grew_at=0, examined=examined)
+def test_state_of_an_existing_file(stored: int, has_readers: bool, now: float, state: LayerState) -> None:
+    attempt = StoreAttempt(chunks=2, stored=stored, grew_at=0)
     assert attempt.state(now, any_pulled_at=0, has_readers=has_readers) is state
 
 
@@ -47,7 +47,7 @@ def test_state_of_an_existing_file(examined: int, has_readers: bool, now: float,
     ],
 )
 def test_state_of_a_deleted_file(any_pulled_at: float, now: float, state: LayerState) -> None:
-    attempt = StoreAttempt(chunks=2, stored=1, resumed_at=0, grew_at=0, deleted_at=1)
+    attempt = StoreAttempt(chunks=2, stored=1, grew_at=0, deleted_at=1)
     assert attempt.state(now, any_pulled_at=any_pulled_at, has_readers=True) is state
 
 
@@ -62,7 +62,7 @@ def steps_if(*states: LayerState, **known: bool) -> set[TransitStep]:
 
 
 def test_only_kept_content_is_written_during_its_pull() -> None:
-    assert steps_if(LayerState.PULLING, is_kept=False, is_removed=False) == {TransitStep.EXAMINE, TransitStep.WAIT}
+    assert steps_if(LayerState.PULLING, is_kept=False, is_removed=False) == {TransitStep.WAIT}
 
 
 def test_removed_entry_is_never_written() -> None:

@@ -210,7 +210,7 @@ async def read(reading: Reading, wanted: ByteRange | None = None, *, slowly: boo
         async for part in slices:
             if slowly:
                 await asyncio.sleep(0.002)
-            got += os.pread(part.file.fileno(), part.count, part.offset)
+            got += part.read()
     return bytes(got)
 
 

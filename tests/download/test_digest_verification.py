@@ -43,7 +43,7 @@ async def test_response_with_a_wrong_digest_is_aborted(tmp_path: Path) -> None:
         got = bytearray()
         with core.reader.reading(content, entry) as reading, pytest.raises(DigestMismatch):
             async for part in reading.slices():
-                got += os.pread(part.file.fileno(), part.count, part.offset)
+                got += part.read()
         assert len(got) <= 6 * CHUNK
         assert core.cache.get(content.key) is None
         await core.assert_nothing_is_left_behind()

@@ -256,7 +256,7 @@ async def test_next_fetch_does_not_overwrite_bytes_being_sent(tmp_path: Path) ->
             other = asyncio.create_task(core.read(content, entry, ByteRange(0, CHUNK)))
             await until(lambda: peers.fetched)
             await asyncio.sleep(0.05)
-            assert os.pread(shown.file.fileno(), shown.count, shown.offset) == DATA[: shown.count]
+            assert shown.read() == DATA[: shown.count]
             may_end.set()
             assert await other == DATA[:CHUNK]
             await slices.aclose()
@@ -339,8 +339,6 @@ def full_disk(monkeypatch: pytest.MonkeyPatch) -> None:
     pwrite = os.pwrite
 
     def no_space(fd: int, data, offset: int) -> int:
-        if "memfd" in os.readlink(f"/proc/self/fd/{fd}"):
-            return pwrite(fd, data, offset)
         if offset % CHUNK >= 300:  # The disk becomes full in the middle of a chunk.
             raise OSError(28, "No space left on device")
         return pwrite(fd, data, offset)

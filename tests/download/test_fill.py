@@ -192,14 +192,14 @@ async def test_slow_bytes_are_released_after_a_time(fill: Fill) -> None:
 
 async def test_failed_chunk_keeps_only_the_space_of_received_bytes(fill: Fill, tmp_path: Path) -> None:
     """Otherwise an upstream that sends one byte of each chunk would fill the disk without the cache counting it."""
-    fill.where = OpenFile(os.open(tmp_path / "data", os.O_RDWR | os.O_CREAT)), 0
+    fill.file = OpenFile(os.open(tmp_path / "data", os.O_RDWR | os.O_CREAT))
     open_sink(fill).write(DATA[:5000])
-    reserved = os.fstat(fill.where[0].fileno()).st_blocks * 512
+    reserved = os.fstat(fill.file.fileno()).st_blocks * 512
     fill.fail(SourceUnavailable("gone"))
-    left = os.fstat(fill.where[0].fileno()).st_blocks * 512
+    left = os.fstat(fill.file.fileno()).st_blocks * 512
     assert reserved >= SIZE
     assert left <= 16 << 10
-    assert os.pread(fill.where[0].fileno(), 5000, 0) == DATA[:5000]
+    assert os.pread(fill.file.fileno(), 5000, 0) == DATA[:5000]
 
 
 async def test_bytes_written_while_a_chunk_fails_are_kept(fill: Fill, monkeypatch: pytest.MonkeyPatch) -> None:

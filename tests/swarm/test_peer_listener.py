@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import os
 import random
 import time
 from collections.abc import Callable
@@ -15,6 +16,7 @@ from app.cache.entry import Entry
 from app.cache.fragments import Fragments
 from app.cache.hashing import checksum_of
 from app.cache.layout import FRAGMENT_BYTES, Meta
+from app.cache.open_file import OpenFile
 from app.cache.small_content import store
 from app.content.digest import Digest
 from app.content.key import ContentKey, common_name
@@ -121,6 +123,23 @@ async def test_length_of_a_run(tmp_path: Path, first: int, until: str, expected:
         it.cache.drop(entry, range(20, 21))
         assert await run_from(listener_of(it), content.key, data, first, until) == expected
         await it.assert_nothing_is_left_behind()
+
+
+@pytest.mark.parametrize(("stored", "right", "expected"), [(0, 0, 8), (5, 5, 8), (5, 3, 3)])
+async def test_run_comes_from_memory_and_from_the_correct_part_of_the_file_of_containerd(
+    tmp_path: Path, stored: int, right: int, expected: int
+) -> None:
+    data, ingest = pattern(8 * CHUNK), tmp_path / "ingest"
+    async with running_core(tmp_path / "cache", [FakeSource(data)], chunk_size=CHUNK) as it:
+        content, entry = it.content(data)
+        ingest.touch()
+        it.cache.transit.begin(entry, OpenFile(os.open(ingest, os.O_RDONLY)))
+        await it.read(content, entry)
+        await it.settled()
+        ingest.write_bytes(data[: right * CHUNK].ljust(stored * CHUNK, b"?"))
+        it.cache.transit.note_progress(entry)
+        assert (len(entry.elsewhere), sum(map(entry.is_foreign, range(8)))) == (8, stored)
+        assert await run_from(listener_of(it), content.key, data, 0, str(len(data))) == expected
 
 
 @pytest.mark.parametrize("key_of", [ContentKey.of_unverified, ContentKey.of_private])

@@ -6,11 +6,13 @@ Theory of operation
 containerd writes a layer to a file from its first byte to its last, and renames that file when it is complete. From
 containerd's request until the cache has no more use for that file, the layer is *in transit*. Its chunks are fetched,
 counted, advertised and evicted like any others. But their bytes may be outside the entry's data file
-(`Entry.elsewhere`): in containerd's file, or in the *window*, a write buffer in memory. A chunk moves as follows:
+(`Entry.elsewhere`): in containerd's file, or in the *window*, a limited number of chunks in memory. A chunk moves as
+follows:
 
 - A new chunk is fetched into the window. If the window is full, the chunk goes to the data file, and stays there.
-- Once containerd's file has the chunk with the expected checksum, the chunk is served from that file. If the pull is
-  repeated, the chunk is served from containerd's new file. An evicted chunk returns to the cache in the same way.
+- Once containerd's file has the chunk, the chunk is served from that file, and its memory is freed. The file may have
+  other bytes, so the chunk then counts as unchecked: it is hashed if somebody needs it again. If the pull is repeated,
+  the chunk is served from containerd's new file. An evicted chunk returns to the cache in the same way.
 - If containerd disconnects, or writes nothing for 30 s, the chunks in the window are written to the data file.
 - When containerd lists the image and peerd shares it, containerd's blob replaces the whole entry.
 - Otherwise the chunks in containerd's file are copied to the data file, if the cache has room. This happens once
@@ -21,7 +23,8 @@ counted, advertised and evicted like any others. But their bytes may be outside 
 pull has been active for ten seconds.
 
 A client does not wait for room in the window: a chunk that does not fit goes to the data file, and so is written twice.
-But prefetching pauses while the window is nearly full and containerd is slower than the network.
+But prefetching pauses while the window is nearly full and containerd is slower than the network. Each time a client
+advances, peerd looks at the size of containerd's file, frees the stored chunks, and lets prefetching continue.
 
 containerd deletes its file after a cancelled pull, and after each pull if it discards layers. peerd still has the file
 open, so its bytes stay on disk. Because this can happen to any layer, chunks in containerd's file count towards the

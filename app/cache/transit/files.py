@@ -8,9 +8,9 @@ from collections.abc import Sequence
 from contextlib import suppress
 
 from app.cache.capacity import min_free_for_containerd
-from app.cache.hashing import hash_of, read_buffers
+from app.cache.hashing import read_buffers
 from app.cache.layout import disk_of
-from app.cache.open_file import OpenFile
+from app.cache.open_file import OpenFile, Storage
 from app.content.byte_range import ByteRange
 from app.settings.values import Reserve
 
@@ -27,22 +27,8 @@ def is_other_disk_short(file: OpenFile, data: OpenFile, cache_reserve: Reserve) 
     return disk.free < min_free_for_containerd(disk, cache_reserve)
 
 
-def checksums_in(file: OpenFile, spans: Sequence[ByteRange]) -> list[bytes | None]:
-    """Return the checksum of each span, or None for a span beyond the file's end. If a read fails, all are None."""
-    try:
-        return [hash_of(file.fileno(), span) for span in spans]
-    except OSError:
-        return [None] * len(spans)
-
-
-def free(memory: OpenFile, spans: Sequence[ByteRange]) -> None:
-    """Punch holes at these spans, to free the memory or disk space that they take."""
-    for span in spans:
-        memory.punch(span.start, len(span))
-
-
-def copy(sources: Sequence[tuple[OpenFile, ByteRange]], target: OpenFile, *, waits_for_disk: bool) -> None:
-    """Copy spans of files to the same offsets in `target`, and sync `target` if `waits_for_disk` is true.
+def copy(sources: Sequence[tuple[Storage, ByteRange]], target: OpenFile, *, waits_for_disk: bool) -> None:
+    """Copy spans of files or of memory to the same offsets in `target`, and sync `target` if `waits_for_disk` is true.
 
     If that fails, the spans are removed from `target` again, and OSError is raised.
     """
@@ -53,13 +39,14 @@ def copy(sources: Sequence[tuple[OpenFile, ByteRange]], target: OpenFile, *, wai
             os.fdatasync(target.fileno())
     except (OSError, EOFError) as error:
         with suppress(OSError):
-            free(target, [span for _, span in sources])
+            for _, span in sources:
+                target.punch(span.start, len(span))
         raise OSError(str(error)) from error
 
 
-def _copy_span(source: OpenFile, span: ByteRange, target: OpenFile) -> None:
+def _copy_span(source: Storage, span: ByteRange, target: OpenFile) -> None:
     target.reserve(span.start, len(span))
     position = span.start
-    for data in read_buffers(source.fileno(), span):
+    for data in read_buffers(source, span):
         target.write(data, position)
         position += len(data)

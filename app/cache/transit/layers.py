@@ -9,18 +9,19 @@ import math
 import os
 import time
 from collections.abc import Callable, Iterable
-from contextlib import ExitStack
-from dataclasses import replace
+from contextlib import ExitStack, suppress
 from functools import partial
-from itertools import accumulate, islice
+from itertools import accumulate, filterfalse, islice
 from typing import Protocol
+from weakref import WeakSet
 
 from app.cache.entry import Entry
 from app.cache.evictor import EVICT_AHEAD, Evictor
-from app.cache.open_file import OpenFile
+from app.cache.memory_chunk import MemoryChunk
+from app.cache.open_file import OpenFile, Storage
 from app.cache.transit import files
 from app.cache.transit.layer import STEP_CHUNKS, TransitLayer, WriteFailure
-from app.cache.transit.states import STALL_SECONDS, LayerState, Situation, TransitStep, next_step
+from app.cache.transit.states import STALL_SECONDS, LayerState, Situation, StoreAttempt, TransitStep, next_step
 from app.cache.transit.window import window_bytes
 from app.cache.usage import Usage
 from app.concurrency.tasks import Tasks
@@ -29,11 +30,15 @@ from app.errors import NotCached
 
 log = logging.getLogger(__name__)
 
-BUSY_POLL_SECONDS, IDLE_POLL_SECONDS = 0.03, 0.5
-"""The seconds between two checks of containerd's file of a layer.
+LOOK_SECONDS = 0.5
+"""The seconds between two rounds of a layer's task, which notices that containerd has stopped or deleted its file.
 
-The shorter time applies while containerd is writing the file, or chunks of the layer are still in memory.
+During a download, the progress of clients moves the chunks instead (`Transit.note_progress`).
 """
+
+MOVES_MAX = 256
+"""How many chunks move to containerd's file at a time. A resumed file may have thousands, and each takes
+some of the event loop's time."""
 
 SAME_PULL_SECONDS = 600.0
 """The longest expected time, in seconds, between reads of two layers in the same image pull.
@@ -68,6 +73,9 @@ class TransitCache(Protocol):
     def commit(self, entry: Entry, index: int, checksum: bytes) -> None:
         """Record that chunk `index` has been written completely, and that its bytes hash to `checksum`."""
 
+    async def check(self, entry: Entry, index: int) -> bool:
+        """Return whether chunk `index` is cached and correct. A wrong chunk is dropped. Raises OSError."""
+
     def drop(self, entry: Entry, chunks: range) -> None:
         """Remove chunks from an entry."""
 
@@ -88,6 +96,7 @@ class Transit:
         self._threads = threads
         self._tasks = tasks
         self._layers: dict[Entry, TransitLayer] = {}
+        self._window: WeakSet[MemoryChunk] = WeakSet()  # A chunk counts until its last reader has finished.
         self._copying: TransitLayer | None = None
         self._pulled_at = -math.inf
 
@@ -108,7 +117,6 @@ class Transit:
         now = self._cache.clock()
         if (layer := self._layers.get(entry)) is not None:
             if layer.file is not None and os.path.sameopenfile(layer.file.fileno(), file.fileno()):
-                self._look(layer)  # If containerd has truncated the file, the response must not be read from it.
                 layer.attempt.grew_at = now
             else:
                 layer.follow(file, now)
@@ -121,6 +129,14 @@ class Transit:
                 log.debug("%s is written to the cache while containerd pulls it: %s", entry.meta.key, error)
             else:
                 self._tasks.create_task(self._manage_layer(layer), name=f"transit of {entry.meta.key}")
+        # The response must not be read from a file that containerd has truncated, nor fetch what a resumed file has.
+        self.note_progress(entry)
+
+    def note_progress(self, entry: Entry) -> None:
+        """Free the memory of the chunks that containerd has stored. Call this when a client has advanced."""
+        if (layer := self._layers.get(entry)) is not None:
+            with suppress(OSError):  # The layer's task gets this error too, and handles it.
+                self._look(layer)
 
     def note_pulls(self, pulls: Iterable[Iterable[Entry]]) -> None:
         """Record which pulls are downloading or unpacking now. Each item of `pulls` has the entries of one pull.
@@ -141,11 +157,10 @@ class Transit:
         layer = self._layers.get(entry)
         if layer is None or not self._is_pulled(layer):
             return
-        has_room = index in layer.window.chunks or self._window_used() < self.window_chunks
-        is_new = entry.is_writable(index) and index not in entry.begun and index not in layer.window.being_freed
-        if has_room and is_new and index >= layer.attempt.examined:
-            layer.window.chunks.add(index)
-            entry.elsewhere[index] = layer.window.memory
+        is_new = entry.is_writable(index) and index not in entry.begun
+        if is_new and index >= layer.attempt.stored and len(self._window) < self.window_chunks:
+            chunk = entry.elsewhere[index] = MemoryChunk(entry.span(index))
+            self._window.add(chunk)
 
     def is_pulled(self, entry: Entry) -> bool:
         """Return whether containerd is storing this layer now, so that new chunks need not be written to the data file.
@@ -166,23 +181,19 @@ class Transit:
     def is_ahead(self, entry: Entry, planned: Callable[[Entry], int]) -> bool:
         """Return whether prefetching of a layer that containerd is pulling should pause.
 
-        Prefetching pauses in two cases:
-
-        - containerd has resumed a download, and peerd has not yet examined which chunks its file already has.
-        - containerd is slower than the network, and the memory for chunks that it has not stored yet is nearly full.
+        It pauses if containerd is slower than the network, and the memory for chunks that containerd has not stored yet
+        is nearly full.
 
         `planned` returns the bit set of an entry's chunks that range fetches are going to deliver.
         """
         layer = self._layers.get(entry)
         if layer is None or not self._is_pulled(layer):
             return False
-        if layer.attempt.examined < min(layer.attempt.resumed_at, layer.attempt.stored):
-            return True
         next_chunks = range(layer.attempt.stored, min(layer.attempt.stored + STEP_CHUNKS, entry.meta.chunks))
         if not all(map(entry.has, next_chunks)):  # containerd waits for the network.
             return False
         coming = sum(planned(one).bit_count() for one in self._layers)
-        return self._window_used() + coming >= FULL_SHARE * self.window_chunks
+        return len(self._window) + coming >= FULL_SHARE * self.window_chunks
 
     async def wait_if_kept(self, entry: Entry) -> None:
         """If the entry is kept content, wait until all its cached chunks are in its own data file.
@@ -195,10 +206,7 @@ class Transit:
         while entry.elsewhere and entry in self._layers and self._is_kept(layer):
             if layer.refusal is not None:
                 raise NotCached(f"the cache's disk refused a copy of containerd's file: {layer.refusal.reason}")
-            await asyncio.sleep(BUSY_POLL_SECONDS)
-
-    def _window_used(self) -> int:
-        return sum(len(layer.window.chunks) for layer in self._layers.values())
+            await asyncio.sleep(LOOK_SECONDS)
 
     def _is_kept(self, layer: TransitLayer) -> bool:
         return self._cache.usage.is_kept(layer.entry)
@@ -222,13 +230,11 @@ class Transit:
                 if step is TransitStep.END:
                     break
                 has_more = await self._take(step, layer)
-                await self._free_window(layer)
                 surplus = await self._review_deleted(layer)
                 await self._close(layer.take_unused())  # The space of these files counts until they are closed.
                 self._count_deleted(layer, surplus)
                 if not has_more:
-                    is_busy = layer.window.chunks or self._is_pulled(layer)
-                    await asyncio.sleep(BUSY_POLL_SECONDS if is_busy else IDLE_POLL_SECONDS)
+                    await asyncio.sleep(LOOK_SECONDS)
         except Exception:
             log.exception("%s loses the chunks that are not in the cache's own file", layer.entry.meta.key)
         finally:
@@ -246,8 +252,7 @@ class Transit:
             is_removed=entry.folder is None,
             is_in_use=entry.is_in_use,
             may_resume=layer.file is not None and bool(entry.readers),
-            holds_bytes=bool(entry.elsewhere or layer.window.chunks),
-            has_unexamined=layer.file is not None and bool(layer.next_to_examine()),
+            holds_bytes=bool(entry.elsewhere),
             has_chunks_in_window=bool(layer.chunks_in_window()),
             has_turn=self._copying is layer,
             was_refused=layer.refusal is not None and self._cache.clock() < layer.refusal.retry_at,
@@ -256,8 +261,6 @@ class Transit:
     async def _take(self, step: TransitStep, layer: TransitLayer) -> bool:
         """Take a step. Returns whether the next one should follow without a pause."""
         match step:
-            case TransitStep.EXAMINE:
-                return await self._examine(layer)
             case TransitStep.COPY_WINDOW:
                 return await self._copy(layer, layer.chunks_in_window())
             case TransitStep.COPY_SLOWLY:
@@ -273,14 +276,14 @@ class Transit:
         If some of these chunks are still being fetched, this waits for the fetches, and then drops their chunks too.
         """
         entry = layer.entry
+        # The entry may get a new layer meanwhile, whose chunks must stay.
+        own: WeakSet[Storage] = WeakSet(entry.elsewhere.values())
         while True:
-            left = [
-                index for index, file in entry.elsewhere.items() if file is layer.window.memory or file in layer.opened
-            ]
+            left = [index for index, file in entry.elsewhere.items() if file in own]
             self._drop(layer, left)
             if not any(index in entry.elsewhere and entry.is_pinned(index) for index in left):
                 break
-            await asyncio.sleep(BUSY_POLL_SECONDS)
+            await asyncio.sleep(LOOK_SECONDS)
         layer.file = None
         await self._close(layer.opened)
 
@@ -293,35 +296,33 @@ class Transit:
         stored = layer.chunks_of(status.st_size)
         if stored < layer.attempt.stored:  # containerd starts again in the same file.
             self._drop(layer, layer.chunks_in([layer.file]))
-            layer.attempt = replace(layer.attempt, examined=0)
-        if stored != layer.attempt.stored:
-            layer.attempt.stored = stored
-            layer.attempt.grew_at = now
+            layer.attempt = StoreAttempt(chunks=layer.attempt.chunks, grew_at=now, pulled_at=layer.attempt.pulled_at)
+        attempt = layer.attempt
+        if stored > attempt.stored:
+            attempt.unmoved.update(range(attempt.stored, stored))
+            attempt.stored = stored
+            attempt.grew_at = now
+        if not self._is_kept(layer):
+            self._move_stored(layer, layer.file)
         if not status.st_nlink:
             layer.file = None
-            layer.attempt.deleted_at = now
+            attempt.deleted_at = now
 
-    async def _examine(self, layer: TransitLayer) -> bool:
-        """Hash the next chunks of containerd's file. Those with the expected checksum are then served from that file.
+    def _move_stored(self, layer: TransitLayer, file: OpenFile) -> None:
+        """Serve the chunks that containerd has stored from its `file`, which frees their memory.
 
-        Returns whether more chunks may be ready to examine.
+        The file may have other bytes, so each chunk is hashed before its next use, as after a restart. A pinned chunk
+        moves later, because its user relies on an earlier check, or its fetch has not ended.
         """
         entry = layer.entry
-        file = layer.file
-        attempt = layer.attempt
-        chunks = layer.next_to_examine()
-        if file is not None and (candidates := list(filter(layer.may_move, chunks))):
-            found = await self._threads.disk(files.checksums_in, file, list(map(entry.span, candidates)))
-            if layer.attempt is not attempt:
-                return True
-            for index, checksum in zip(candidates, found, strict=True):
-                if checksum is not None and checksum == entry.checksum(index) and layer.may_move(index):
-                    entry.elsewhere[index] = file
-                    if not entry.has(index):
-                        self._cache.commit(entry, index, checksum)
-            self._cache.make_room(0)
-        attempt.examined = chunks.stop
-        return len(chunks) == STEP_CHUNKS
+        for index in list(islice(filterfalse(entry.is_pinned, layer.attempt.unmoved), MOVES_MAX)):
+            layer.attempt.unmoved.remove(index)
+            if layer.may_move(index):
+                entry.elsewhere[index] = file
+                if not entry.has(index) and (checksum := entry.checksum(index)) is not None:
+                    self._cache.commit(entry, index, checksum)
+                    self._cache.make_room(0)
+                entry.distrust(index, index + 1)
 
     async def _copy_slowly(self, layer: TransitLayer) -> bool:
         """Copy a few chunks to the data file, sync it, and pause. Returns whether there were any chunks to copy.
@@ -342,7 +343,7 @@ class Transit:
         """
         entry = layer.entry
         if entry.folder is not None and not self._is_pulled(layer):
-            begun = (index for index in layer.window.chunks if index in entry.begun)
+            begun = (index for index in entry.begun if index in entry.elsewhere)
             self._drop(layer, [index for index in begun if not entry.is_pinned(index)])
 
     def _review_turn(self, layer: TransitLayer) -> None:
@@ -378,8 +379,8 @@ class Transit:
     async def _copy(self, layer: TransitLayer, chunks: Iterable[int], *, waits_for_disk: bool = False) -> bool:
         """Move up to `STEP_CHUNKS` complete `chunks` to the data file, and return whether there were any.
 
-        A chunk is dropped if its position in the data file is not writable. If the copy fails, the chunks are dropped
-        too, except those of kept content (listed in `peerd.keep`), which are tried again later.
+        A chunk is dropped if it is wrong, or its position in the data file is not writable. If the copy fails, the
+        chunks are dropped too, except those of kept content (listed in `peerd.keep`), which are tried again later.
         """
         entry = layer.entry
         sources = {index: entry.elsewhere[index] for index in islice(filter(entry.has, chunks), STEP_CHUNKS)}
@@ -393,6 +394,8 @@ class Transit:
             for index in sources:
                 pins.enter_context(entry.pinned(index, index + 1))
             try:
+                if not all([await self._cache.check(entry, index) for index in sources]):
+                    return True
                 await self._threads.disk(partial(files.copy, spans, layer.data, waits_for_disk=waits_for_disk))
             except OSError as error:
                 log.warning("%d chunks of %s could not be written to disk: %s", len(spans), entry.meta.key, error)
@@ -406,15 +409,6 @@ class Transit:
                     if entry.elsewhere.get(index) is file:
                         entry.move_to_data_file(index)
         return True
-
-    async def _free_window(self, layer: TransitLayer) -> None:
-        entry = layer.entry
-        moved = (index for index in layer.window.chunks if entry.elsewhere.get(index) is not layer.window.memory)
-        layer.window.being_freed = {index for index in moved if not entry.is_pinned(index)}
-        if layer.window.being_freed:
-            await self._threads.disk(files.free, layer.window.memory, list(map(entry.span, layer.window.being_freed)))
-            layer.window.chunks -= layer.window.being_freed
-            layer.window.being_freed.clear()
 
     async def _review_deleted(self, layer: TransitLayer) -> int:
         """Drop the layer's chunks in files that containerd has deleted, if the disk space of those files is needed.

@@ -4,7 +4,7 @@ The module does no I/O. Times are in seconds, by the cache's clock.
 """
 
 import math
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from enum import Enum, auto
 
 STALL_SECONDS, READING_STALL_SECONDS = 5.0, 30.0
@@ -53,19 +53,17 @@ class StoreAttempt:
 
     Attributes:
         stored: how many chunks the file has.
-        resumed_at: how many chunks the file had when peerd opened it.
         grew_at: when the file was opened, or last grew.
         pulled_at: when a pull that includes this layer was last seen downloading or unpacking.
-        examined: how many chunks of the file were compared with the cache's checksums.
+        unmoved: the stored chunks that are not served from the file yet, usually because they are pinned.
         deleted_at: when peerd noticed that the file was deleted, or None if the file exists.
     """
 
     chunks: int
-    stored: int
-    resumed_at: int
     grew_at: float
+    stored: int = 0
     pulled_at: float = -math.inf
-    examined: int = 0
+    unmoved: set[int] = field(default_factory=set)
     deleted_at: float | None = None
 
     def state(self, now: float, *, any_pulled_at: float, has_readers: bool) -> LayerState:
@@ -76,14 +74,11 @@ class StoreAttempt:
             is_calm = now - max(self.deleted_at, any_pulled_at) >= CALM_SECONDS
             return LayerState.ABANDONED if is_calm else LayerState.DELETED
         has_stalled = now - self.grew_at >= (READING_STALL_SECONDS if has_readers else STALL_SECONDS)
-        return LayerState.RESTING if has_stalled or self.examined == self.chunks else LayerState.PULLING
+        return LayerState.RESTING if has_stalled or self.stored == self.chunks else LayerState.PULLING
 
 
 class TransitStep(Enum):
     """What a layer's task does next."""
-
-    EXAMINE = auto()
-    """Hash the next chunks of containerd's file. Those with the expected checksum are then served from that file."""
 
     COPY_WINDOW = auto()
     """Move chunks that are only in memory to the data file."""
@@ -108,11 +103,9 @@ class Situation:
             next peerd process.
         is_in_use: whether a client reads the entry, or a chunk is being fetched or sent.
         may_resume: whether containerd's file exists, and a client, which may be containerd, still reads the entry.
-        holds_bytes: whether a chunk is outside the data file, or still takes space in the window (the memory for chunks
-            that containerd has not stored yet).
-        has_unexamined: whether containerd's file has further chunks that can be compared with the cache's checksums
-            now.
-        has_chunks_in_window: whether a complete chunk is only in the window.
+        holds_bytes: whether a chunk is outside the data file.
+        has_chunks_in_window: whether a complete chunk is only in the window, the memory for chunks that containerd has
+            not stored yet.
         has_turn: whether this layer may be copied from containerd's file now. Layers are copied one at a time, and only
             if they are ABANDONED and the cache has room.
         was_refused: whether copying the layer to the data file has failed recently. Only set for kept content.
@@ -124,7 +117,6 @@ class Situation:
     is_in_use: bool
     may_resume: bool
     holds_bytes: bool
-    has_unexamined: bool
     has_chunks_in_window: bool
     has_turn: bool
     was_refused: bool
@@ -136,8 +128,6 @@ def next_step(layer: Situation) -> TransitStep:
         return TransitStep.END
     if layer.is_kept:
         return TransitStep.WAIT if layer.is_removed or layer.was_refused else TransitStep.COPY_KEPT
-    if layer.has_unexamined:
-        return TransitStep.EXAMINE
     if layer.is_removed or layer.state is LayerState.PULLING:
         return TransitStep.WAIT
     if layer.has_chunks_in_window:

@@ -259,7 +259,7 @@ class SharedBlobs:
             with open(file.fileno(), "wb", closefd=False) as opened:
                 opened.seek(start)
                 opened.write(data)
-            return all(hash_of(file.fileno(), entry.span(index)) == checksums[index] for index in chunks)
+            return all(hash_of(file, entry.span(index)) == checksums[index] for index in chunks)
 
         if not await asyncio.to_thread(write_chunks):
             self._store.reject(blob.digest)

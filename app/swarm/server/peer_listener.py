@@ -19,14 +19,13 @@ from starlette.routing import Route, Router
 
 from app.cache.chunk_cache import ChunkCache
 from app.cache.entry import Entry
-from app.cache.hashing import checksum_of, hash_of
+from app.cache.hashing import ChunkHash, checksum_of, updated
 from app.cache.open_file import Slice
 from app.concurrency.threads import Threads
 from app.containerd.store import SharedBlobs
 from app.content.byte_range import ByteRange, ContentRange
 from app.content.key import ContentKey, common_name
 from app.content.names import Name, Resolution
-from app.content.source import SourceKind
 from app.download.downloader import Downloader
 from app.download.random_reads import BLOCK_BYTES
 from app.download.range_sizes import SHARD_BYTES_MAX, shard_of
@@ -260,7 +259,7 @@ class PeerListener:
         if not is_from_disk:
             headers.append((protocol.FROM_MEMORY_HEADER.encode(), b"true"))
         entry.pin(chunks.start, chunks.stop)
-        return _ChunkResponse(self, entry, chunks, block, headers, asker)
+        return _ChunkResponse(self, entry, chunks, span, [block], headers, asker)
 
     async def _entry_with(self, key: str, span: ByteRange) -> Entry | None:
         """Return the entry from which to serve `span`, or None if this node does not know the blob.
@@ -361,6 +360,7 @@ class PeerListener:
                 for index in chunks:
                     if not await check(entry, index):
                         return self._decline(404, entry, span.start)
+                await self._check_foreign(entry, range(chunks.stop, pinned.stop))
         except TimeoutError:  # A blob of containerd is read completely before its first chunk is sent.
             return self._decline(503, entry, span.start, hashed=name)
         except OSError as error:  # containerd has deleted the file.
@@ -369,21 +369,27 @@ class PeerListener:
         if not self._admission.admit(name, chunks.start, len(span), is_awaited=bool(asked.wait_seconds)):
             return self._decline(503, entry, span.start, self._admission.alternates(name, chunks.start, asker))
         try:
-            file = entry.file_of(chunks)
             checksum = entry.checksum(chunks.start)
             if span != entry.span(chunks.start):  # A block, or the other node uses another chunk size.
-                checksum = await self._threads.disk(hash_of, file.fileno(), span)
+                checksum = (await self._threads.disk(updated, ChunkHash(), entry.slices(span))).digest()
             if checksum is None:
                 raise FileNotFoundError(f"chunk {chunks.start} of {entry.meta.key} was evicted")
             checksums = [checksum, *self._admit_more(entry, range(chunks.stop, pinned.stop))]
+            if len(checksums) > 1:
+                span = ByteRange(span.start, entry.span(chunks.start + len(checksums) - 1).stop)
+            body = entry.slices(span)
         except OSError as error:
             log.warning("%s", error)
             self._admission.ended(name, chunks.start)
             return self._decline(404, entry, span.start)
-        if len(checksums) > 1:
-            span = ByteRange(span.start, entry.span(chunks.start + len(checksums) - 1).stop)
-        data = Slice(file, span.start, len(span), SourceKind.CACHE)
-        return _ChunkResponse(self, entry, pinned, data, self._headers(entry, span, checksums), asker)
+        return _ChunkResponse(self, entry, pinned, span, body, self._headers(entry, span, checksums), asker)
+
+    async def _check_foreign(self, entry: Entry, chunks: range) -> None:
+        """Hash those of `chunks` that containerd has written, so that the correct ones may be added to a response."""
+        if any(map(entry.is_foreign, chunks)):
+            self._cache.checks_ahead.start(entry, chunks)
+            for index in chunks:
+                await self._cache.checks_ahead.wait(entry, index)
 
     def _headers(self, entry: Entry, span: ByteRange, checksums: Sequence[bytes]) -> list[tuple[bytes, bytes]]:
         headers = {
@@ -402,13 +408,13 @@ class PeerListener:
         """Return the checksums of as many leading `chunks` as may be added to a response.
 
         The checksums are the stored ones; the chunks are not hashed again here. The receiver verifies each chunk, and
-        asks this node to check any chunk that is wrong.
+        asks this node to check any chunk that is wrong. But a chunk in containerd's file is not sent unchecked, because
+        it may be another client's content.
         """
         checksums: list[bytes] = []
         shard = shard_of(chunks.start - 1, entry.meta.size, entry.meta.chunk_size)
         for index in chunks:
-            is_in_same_file = entry.elsewhere.get(index) is entry.elsewhere.get(index - 1)
-            checksum = entry.checksum(index) if entry.has(index) and is_in_same_file else None
+            checksum = entry.checksum(index) if entry.has(index) and not entry.is_foreign(index) else None
             size = len(entry.span(index))
             if checksum is None or not self._admission.admit_more(size, is_same_shard=index in shard):
                 break
@@ -443,19 +449,20 @@ class PeerListener:
         """Send a response whose upload was admitted, and then release its pins and its upload slot."""
         entry = answer.entry
         chunks = answer.chunks
-        data = answer.body
+        span = answer.span
         name = common_name(entry.meta.key.text)
-        for index in ByteRange(data.offset, data.offset + data.count).chunks(entry.meta.chunk_size):
-            if data.count >= len(entry.span(index)):  # Not only a block.
+        for index in span.chunks(entry.meta.chunk_size):
+            if len(span) >= len(entry.span(index)):  # Not only a block.
                 self._admission.add_receiver(name, index, answer.asker)
         try:
             await send({"type": "http.response.start", "status": 206, "headers": answer.raw_headers})
-            await send_slice(data, send)
+            for data in answer.body:
+                await send_slice(data, send)
             await send({"type": "http.response.body", "body": b"", "more_body": False})
         finally:
             entry.unpin(chunks.start, chunks.stop)
             self._admission.ended(name, chunks.start)
-        self._count(answer.asker, data.count)
+        self._count(answer.asker, len(span))
 
     def _count(self, asker: str, sent: int) -> None:
         self._metrics.uploaded.inc(sent)
@@ -470,7 +477,8 @@ class _ChunkResponse:
     listener: PeerListener
     entry: Entry
     chunks: range
-    body: Slice
+    span: ByteRange
+    body: list[Slice]
     raw_headers: list[tuple[bytes, bytes]]
     asker: str
 

@@ -51,8 +51,7 @@ TAG = Name.of_tag("registry.test", "app", "1")
 
 @pytest.fixture(autouse=True)
 def quick_polls(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(layers, "BUSY_POLL_SECONDS", 0.002)
-    monkeypatch.setattr(layers, "IDLE_POLL_SECONDS", 0.002)
+    monkeypatch.setattr(layers, "LOOK_SECONDS", 0.002)
 
 
 def piece(text: str, index: int) -> bytes:
@@ -132,10 +131,10 @@ class PowerLoss(RuleBasedStateMachine):
     async def _write(self, entry: Entry, index: int, data: bytes) -> None:
         checksum = checksum_of(data)
         self.claimed[entry.meta.source].add((index, checksum))
-        file = entry.file_of(range(index, index + 1))
+        file = entry.file_of(index)
         with entry.pinned(index, index + 1):
             self.cache.reserve(len(data))
-            os.pwrite(file.fileno(), data, entry.span(index).start)
+            file.write(data, entry.span(index).start)
             self.cache.commit(entry, index, checksum)
             self.cache.release(len(data))
 
@@ -158,15 +157,14 @@ class PowerLoss(RuleBasedStateMachine):
         ingest.write_bytes(DATA[text][: stored * CHUNK])
         await until(
             lambda: (
-                (layer := transit._layers.get(entry)) is None
-                or layer.attempt.examined >= min(stored, entry.meta.chunks)
+                (layer := transit._layers.get(entry)) is None or layer.attempt.stored >= min(stored, entry.meta.chunks)
             )
         )
         if is_discarded:
             ingest.unlink()
             await until(lambda: (layer := transit._layers.get(entry)) is None or layer.file is None)
             self.clock.now += states.CALM_SECONDS  # The copying goes on during the next steps.
-            await asyncio.sleep(2 * layers.IDLE_POLL_SECONDS)
+            await asyncio.sleep(2 * layers.LOOK_SECONDS)
 
     @rule(chunks=st.integers(1, 24))
     def evict(self, chunks: int) -> None:
