@@ -11,7 +11,7 @@ follows:
 
 - A new chunk is fetched into the window. If the window is full, the chunk goes to the data file, and stays there.
 - Once containerd's file has the chunk, the chunk is served from that file, and its memory is freed. The file may have
-  other bytes, so the chunk then counts as unchecked: it is hashed if somebody needs it again. If the pull is repeated,
+  other bytes, so the chunk then counts as unchecked: it is hashed if it is needed again. If the pull is repeated,
   the chunk is served from containerd's new file. An evicted chunk returns to the cache in the same way.
 - If containerd disconnects, or writes nothing for 30 s, the chunks in the window are written to the data file.
 - When containerd lists the image and peerd shares it, containerd's blob replaces the whole entry.
