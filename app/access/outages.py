@@ -208,6 +208,11 @@ class OutageDetector:
         """
         return self._activity.get(pull)
 
+    def peer_waited_at(self, pull: Hashable) -> float:
+        """Return when a peer last reported that it is still asking upstream for the pull; minus infinity if never."""
+        progress = self._progress.get(pull)
+        return -math.inf if progress is None else progress.peer_waited_at
+
     async def result_or_fallback(
         self,
         request: Hashable,

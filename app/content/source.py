@@ -207,15 +207,13 @@ class WaitCounters:
     Attributes:
         limit_seconds: how long the fetch has waited for a bandwidth limit.
         overdue_seconds: how long it has waited for peers beyond the usual timeout, because the cluster is overloaded.
-        busy_replies: how often a peer that has the chunk had no free slot for another upload.
-        news: how often a peer has shown progress: by its first response, or by having received or hashed more of the
-            blob.
+        replies: how often a peer has responded without the chunk, for example because it is busy or is still fetching
+            the chunk. Such a peer is alive, and the fetch itself turns to another source if the peer makes no progress.
     """
 
     limit_seconds: float = 0.0
     overdue_seconds: float = 0.0
-    busy_replies: int = 0
-    news: int = 0
+    replies: int = 0
 
 
 @dataclass(slots=True, eq=False)

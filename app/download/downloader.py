@@ -295,8 +295,7 @@ class Downloader:
         waits = WaitCounters(
             limit_seconds=self.limit_seconds(entry),
             overdue_seconds=sum(one.overdue_seconds for one in awaited),
-            busy_replies=sum(one.busy_replies for one in awaited),
-            news=sum(one.news for one in awaited),
+            replies=sum(one.replies for one in awaited),
         )
         return DownloadActivity(self.received_bytes(entry), waits)
 

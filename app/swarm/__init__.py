@@ -54,8 +54,9 @@ that needs the chunk itself may get no such report, so it also ignores the lease
 If an owner dies, its leases are lost. Nodes then ask the node with the next highest hash, which grants new leases. If
 three owners fail, or no node makes progress for 15 s, a node asks upstream without a lease.
 
-So a failure, or a difference between views, costs time and extra copies of some chunks. If no source makes progress for
-`--mirror-timeout` before a blob's first byte, containerd gets an error, and pulls that blob from the registry.
+So a failure, or a difference between views, costs time and extra copies of some chunks. If no source sends bytes and no
+peer replies for `--mirror-timeout` before a blob's first byte, containerd gets an error, and pulls that blob from the
+registry.
 
 If all holders are slow
 -----------------------

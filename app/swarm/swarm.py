@@ -136,7 +136,6 @@ class Swarm:
 
         Raises FetchDeferred if the selector postpones the chunk.
         """
-        reported: dict[str, int] = {}
         while True:
             if (failover := self._failover_runner.candidate(view, view.content, selector.chunk, demand)) is not None:
                 yield failover
@@ -151,13 +150,8 @@ class Swarm:
                 selector.failed(step.member)
                 continue
             yield candidate
-            if candidate.reply.kind is not ReplyKind.FAILED and candidate.reply.received > reported.get(
-                step.member, -1
-            ):
-                reported[step.member] = candidate.reply.received
-                demand.waits.news += 1
-            if candidate.reply.kind is ReplyKind.BUSY:
-                demand.waits.busy_replies += 1
+            if candidate.reply.kind is not ReplyKind.FAILED:
+                demand.waits.replies += 1
             selector.answered(step.member, candidate.reply)
 
     def others(self, content: Content) -> int:

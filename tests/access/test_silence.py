@@ -4,9 +4,11 @@ import asyncio
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from functools import partial
+from unittest.mock import AsyncMock, MagicMock
 
 import pytest
 
+from app.access.checks.content_access import ContentAccess
 from app.access.outages import (
     IMAGE_SECONDS_MAX,
     SILENT_IMAGE_SECONDS,
@@ -17,9 +19,10 @@ from app.access.outages import (
 )
 from app.concurrency.single_flight import SingleFlight
 from app.concurrency.tasks import Tasks
-from app.content.location import ManifestInRegistry
+from app.content.digest import Digest
+from app.content.location import BlobInRegistry, ManifestInRegistry
 from app.content.requester import Requester
-from app.errors import PeerdError, UpstreamDown, UpstreamUnavailable
+from app.errors import PeerdError, Unobtainable, UpstreamDown, UpstreamUnavailable
 from app.routes.responses.mirror_timeout import MirrorTimeout
 from app.upstream.lookup_progress import Probed, note_waiting_peer
 from app.upstream.messages import Hop, UpstreamResponse
@@ -28,6 +31,7 @@ from app.upstream.retry import RetryPolicy
 from tests.support.virtual_time import in_virtual_time
 
 IMAGE = ManifestInRegistry("reg.test", "team/app", "v1", requester=Requester.NODE)
+BLOB = BlobInRegistry("reg.test", "team/app", Digest.of(b"layer"), requester=Requester.NODE)
 HOP = Hop(UpstreamUrl.parse("https://reg.test/v2/team/app/manifests/v1", Requester.NODE))
 TAG, LAYER = PullStep("pull", is_first=True), PullStep("pull", has_digest=True)
 HANGS = 30.0
@@ -164,3 +168,29 @@ async def test_layer_that_peers_know_as_public_does_not_end_the_outage() -> None
         assert await registry.get(LAYER) == ("new", 0)
         registry.responses = hanging
         assert await registry.get(LAYER) == ("old", 0.55)
+
+
+@pytest.mark.parametrize(
+    ("location", "peer_seconds", "waited"),
+    [
+        pytest.param(BLOB, 4, 9, id="a live peer checks a blob"),
+        pytest.param(BLOB, 0, 5, id="no peer responds"),
+        pytest.param(IMAGE, 4, 5, id="a manifest is not worth it"),
+    ],
+)
+@in_virtual_time
+async def test_mirror_timeout_counts_from_the_last_reply_of_a_peer(
+    location: BlobInRegistry | ManifestInRegistry, peer_seconds: int, waited: int
+) -> None:
+    """The registry then hangs, and there is no fallback."""
+    registry, clock = Registry(login(HANGS), peer_seconds), asyncio.get_running_loop().time
+    authorizer = MagicMock(outages=registry._outages, pull_of=lambda _location: LAYER.pull)
+    access = ContentAccess(authorizer, *(MagicMock() for _ in range(5)))
+    began = clock()
+    async with registry.tasks:
+        with pytest.raises(Unobtainable, match="--mirror-timeout"):
+            async with MirrorTimeout(5).limit(partial(access.activity, location)):
+                await access.outages.result_or_fallback(
+                    object(), location, registry._look_up, AsyncMock(return_value=None), LAYER
+                )
+    assert clock() - began == pytest.approx(waited, abs=0.51)

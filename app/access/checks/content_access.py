@@ -94,9 +94,14 @@ class ContentAccess:
     def activity(self, location: BlobInRegistry | ManifestInRegistry) -> object:
         """Return a value that changes whenever a request of the same pull probes upstream or begins to wait for it.
 
-        The caller can extend its own timeout while the value keeps changing.
+        The caller can extend its own timeout while the value keeps changing. For a blob, the value also changes while a
+        live peer asks upstream on this node's behalf. Otherwise all clients that wait for that peer would download the
+        blob from the registry. A manifest is too small to be worth that wait.
         """
-        return self.outages.activity(self.authorizer.pull_of(location))
+        pull = self.authorizer.pull_of(location)
+        if isinstance(location, BlobInRegistry):
+            return self.outages.activity(pull), self.outages.peer_waited_at(pull)
+        return self.outages.activity(pull)
 
     def check_host(self, registry: str) -> None:
         """Raise NotForPods if this object serves pods, and pods may not use this registry."""

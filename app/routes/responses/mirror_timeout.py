@@ -10,7 +10,7 @@ from app.errors import Unobtainable
 EXTENDED_SECONDS_MAX = 26.0
 """The maximum seconds to which `--mirror-timeout` is extended while peers are slow.
 
-containerd itself gives up after 30 s, and should get this node's error before that.
+Since version 2.3, containerd itself gives up after 30 s, and should get this node's error before that.
 """
 
 PEERS_IN_TURN = 3

@@ -38,9 +38,9 @@ log = logging.getLogger(__name__)
 HEADERS_SECONDS = 20.0
 """The longest time that containerd waits for response headers. They are then sent even without the first bytes.
 
-containerd falls back to the registry after 30 s without headers, but waits minutes within a body. Sending the headers
-keeps it from falling back merely because peers are busy. If the download of the first chunk has stalled, containerd
-gets an error instead, so that it can still fall back.
+Since version 2.3, containerd falls back to the registry after 30 s without headers, but waits minutes within a body.
+Sending the headers keeps it from falling back merely because peers are busy. If the download of the first chunk has
+stalled, containerd gets an error instead, so that it can still fall back.
 """
 
 TOGETHER_BYTES_MAX = 2 << 20
