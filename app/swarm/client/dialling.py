@@ -6,7 +6,6 @@ The kernel repeats a lost SYN only after a second, which is too late. So this mo
 import os
 import select
 import socket
-import time
 from contextlib import ExitStack, suppress
 
 ATTEMPTS = 2
@@ -29,19 +28,18 @@ def dial(host: str, port: int, seconds: float) -> socket.socket:
 
 
 def _dial(family: int, address: tuple[object, ...], seconds: float) -> socket.socket:
-    began = time.monotonic()
     attempts: dict[int, socket.socket] = {}
     ended = select.poll()
     with ExitStack() as stack:
-        for number in range(1, ATTEMPTS + 1):
+        for _ in range(ATTEMPTS):
             attempt = stack.enter_context(socket.socket(family))
             attempt.setblocking(False)
             with suppress(BlockingIOError):
                 attempt.connect(address)
             attempts[attempt.fileno()] = attempt
             ended.register(attempt, select.POLLOUT)
-            left = began + seconds * number / ATTEMPTS - time.monotonic()
-            if events := ended.poll(max(0.0, 1000 * left)):
+            # Count only this wait. Until here, the thread may have waited for CPU time, which is not the peer's fault.
+            if events := ended.poll(1000 * seconds / ATTEMPTS):
                 first = attempts[events[0][0]]
                 if code := first.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR):
                     raise OSError(code, os.strerror(code))
