@@ -26,9 +26,11 @@ peerd:
   cache:
     size: 30GiB
 
-  # The request covers a node and the layers that it holds in memory during a pull.
+  # The CPU request keeps pulls fast while other pods use all CPU time. It must fit your smallest node: see docs/sizing.md.
+  # The memory request covers peerd and the layers that it holds in memory during a pull.
   resources:
     requests:
+      cpu: 500m
       memory: 512Mi
     limits:
       memory: 1Gi

@@ -210,6 +210,7 @@ peerd:
   extraVolumes: []
   extraVolumeMounts: []
 
+  # If other pods use all of a node's CPU time, raise the CPU request, because peerd then gets no more: see docs/sizing.md.
   # Set a CPU limit only if a quota demands it (docs/policies.md), because it slows pulls down.
   # Page cache counts towards the memory limit, but the kernel frees it when needed.
   # To serve large models from memory, raise the request and the limit together: see docs/sizing.md.
