@@ -242,6 +242,7 @@ async def _build(
     health.follow_providers(upstream.providers.faults)
     pulls = Pulls(store, metrics, is_first_run=base.is_first_run)
     pulls.follow(health.pulled)
+    pulls.follow_starvation(client.delays.starved)
     pulls.follow_work(lambda at_work: cache.transit.note_pulls(one.entries.values() for one in at_work))
 
     # Reading content, and the access checks in front of it

@@ -2834,8 +2834,8 @@ components:
         kind:
           type: string
           enum: [upstream, peer, limit, disk, containerd]
-          description: "`disk` is that of the node's cache. `containerd` stores and unpacks layers, which mostly depends on its disk."
-        name: { type: [string, "null"], description: "The peer's name, or the option of the limit; otherwise null." }
+          description: "`limit` is a bandwidth limit, or the CPU time that peerd gets. `disk` is that of the node's cache. `containerd` stores and unpacks layers, which mostly depends on its disk."
+        name: { type: [string, "null"], description: "The peer's name, the option of a bandwidth limit, or `CPU time`; otherwise null." }
         seconds: { type: number, minimum: 0, description: How long. }
 
     ContentList:

@@ -317,10 +317,13 @@ class PullWait(BaseModel):
     kind: Annotated[
         Literal["upstream", "peer", "limit", "disk", "containerd"],
         Field(
-            description="`disk` is that of the node's cache. `containerd` stores and unpacks layers, which mostly depends on its disk."
+            description="`limit` is a bandwidth limit, or the CPU time that peerd gets. `disk` is that of the node's cache. `containerd` stores and unpacks layers, which mostly depends on its disk."
         ),
     ]
-    name: Annotated[str | None, Field(description="The peer's name, or the option of the limit; otherwise null.")]
+    name: Annotated[
+        str | None,
+        Field(description="The peer's name, the option of a bandwidth limit, or `CPU time`; otherwise null."),
+    ]
     seconds: Annotated[float, Field(description="How long.", ge=0.0)]
 
 

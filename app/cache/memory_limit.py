@@ -4,6 +4,8 @@ import os
 from contextlib import suppress
 from pathlib import Path
 
+from app.concurrency.cgroups import cgroup_folders
+
 
 def host_bytes() -> int:
     """Return the size of the host's physical memory."""
@@ -19,22 +21,10 @@ def limit_bytes(root: Path = Path("/")) -> int:
 
 
 def _memory_limits(root: Path) -> list[int]:
-    """Return the memory limits, in bytes, of the process's cgroup and its ancestors (cgroups(7)).
-
-    A container may see only its own cgroup, at the top of the hierarchy.
-    """
-    try:
-        lines = (root / "proc/self/cgroup").read_text().splitlines()
-    except OSError:
-        return []
+    """Return the memory limits, in bytes, of the process's cgroup and its ancestors."""
     limits = []
-    for line in lines:
-        _, controllers, path = line.split(":", 2)
-        if controllers and "memory" not in controllers.split(","):
-            continue
-        name = "memory.limit_in_bytes" if controllers else "memory.max"
-        group = Path(path.lstrip("/"))
-        for folder in (group, *group.parents):
+    for folder in cgroup_folders("memory", root):
+        for name in ("memory.max", "memory.limit_in_bytes"):
             with suppress(OSError, ValueError):  # A cgroup without a limit has the text "max".
-                limits.append(int((root / "sys/fs/cgroup" / controllers / folder / name).read_text()))
+                limits.append(int((folder / name).read_text()))
     return limits

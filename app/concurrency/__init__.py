@@ -1,1 +1,1 @@
-"""Helpers for concurrency: background tasks, thread pools, buffers, fair limits, and shared requests."""
+"""Helpers for concurrency: background tasks, thread pools, buffers, fair limits, shared requests, and CPU time."""

@@ -18,6 +18,7 @@ from app.containerd.store import ContainerdStore
 from app.doctor import bypass_causes
 from app.doctor.bypasses import Bypasses, is_host
 from app.doctor.cluster import ClusterWatch
+from app.doctor.cpu import CpuShortage
 from app.doctor.dns import WatchedDns
 from app.doctor.expected_nodes import Members
 from app.doctor.finding import Finding, failed, warning
@@ -41,7 +42,7 @@ log = logging.getLogger(__name__)
 DNS_SECONDS = 30.0
 LOG_SECONDS = 10.0
 
-_LOGGED_KINDS = ("certificate", "disk", "machines", "peers", "overlaybd", "credential_provider")
+_LOGGED_KINDS = ("certificate", "disk", "machines", "peers", "overlaybd", "credential_provider", "cpu")
 """The kinds of findings that `Health` logs.
 
 Most other kinds are logged by the code that detects them.
@@ -89,6 +90,7 @@ class Health:
         self._keep_faults: Callable[[], Iterable[str]] = tuple
         self._provider_faults: Callable[[], Iterable[str]] = tuple
         self._new_node = NewNode(settings, release.image if release else None)
+        self._cpu_shortage = CpuShortage(settings.node_name)
         self._asking: SingleFlight[None, models.Report] = SingleFlight()
 
     @asynccontextmanager
@@ -111,8 +113,9 @@ class Health:
             yield
 
     def pulled(self, pull: Pull) -> None:
-        """Examine a finished pull for downloads that bypassed this node."""
+        """Examine a finished pull for downloads that bypassed this node, and for waits for CPU time."""
         self._new_node.pulled(pull)
+        self._cpu_shortage.pulled(pull)
         self.bypasses.pulled(pull)
         if self.bypasses.to_explain():
             self.mirroring.check_soon()
@@ -170,6 +173,7 @@ class Health:
             ],
             "keeping": [failed("kept content", fault, None) for fault in self._keep_faults()],
             "bypass": list(bypasses.values()),
+            "cpu": self._cpu_shortage.findings(),
             "before_peerd": self._new_node.findings(),
             "unmirrored": [one for one in self._forecast() if one.subject not in bypasses],
             "login": self.mirroring.logins,

@@ -10,7 +10,7 @@ from app.download.fill import Fill
 
 
 class WaitCause(NamedTuple):
-    """What a download is waiting for. `name` is the peer's name, or the option that sets the limit."""
+    """What a download is waiting for. `name` is the peer's name, the limit's option, or "CPU time"."""
 
     kind: Literal["upstream", "peer", "limit", "disk", "containerd"]
     name: str | None = None
@@ -19,6 +19,10 @@ class WaitCause(NamedTuple):
 UPSTREAM = WaitCause("upstream")
 DISK = WaitCause("disk")
 CONTAINERD = WaitCause("containerd")
+
+CPU = WaitCause("limit", "CPU time")
+"""peerd itself waits for CPU time. This has no kind of its own, because older nodes and commands reject a whole list of
+pulls that contains an unknown kind. They show the name of any limit."""
 
 
 def wait_of(fill: Fill, fetch: Fetch, limits: BandwidthLimits) -> WaitCause | None:

@@ -35,6 +35,7 @@ FINDING_KINDS = (
     "credential_provider",
     "keeping",
     "bypass",
+    "cpu",
     "before_peerd",
     "unmirrored",
     "login",

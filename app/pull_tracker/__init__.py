@@ -44,7 +44,8 @@ There are four rules:
 4. Time is sampled. Each interval is divided equally among the pull's open requests, and charged to what each request
    waits for. Time in which no request waits is charged to containerd, unless containerd is working without the node:
    before its first request, after an error, or until it has stored a layer that bypassed the node. Such time is
-   unobserved, and has no known cause.
+   unobserved, and has no known cause. A node that is short of CPU time makes every source seem slow. So while requests
+   are open, the time in which the node is starved (`app.concurrency.cpu_time`) is charged to its CPU time instead.
 
 Other packages follow these states instead of observing containerd (`Pulls.follow_work`). `app.prepare` tells other
 nodes how far a pull is, and `app.cache.transit` postpones copying layers while pulls are active. A pull that never asks

@@ -12,7 +12,7 @@ from app.cache.entry import Entry
 from app.containerd.store.pulls import PullActivity, StoredImage, StoredName
 from app.content.digest import Digest
 from app.content.reference import split_image
-from app.download.wait_cause import CONTAINERD, UPSTREAM, WaitCause
+from app.download.wait_cause import CONTAINERD, CPU, UPSTREAM, WaitCause
 
 QUIET_SECONDS = 2.0
 """How many seconds without a request or download end a pull that has no containerd lease.
@@ -99,6 +99,7 @@ class OpenPull:
         written_at: when containerd last wrote to one of the pull's layers, from any source.
         waits: the seconds that requests have waited for each cause, up to `sampled_at`. Time in which the node waited
             for containerd is not included.
+        starved_share: the share of the latest interval between samples in which the node was starved of CPU time.
         was_declined: whether the last request ended with an error, so that containerd has fallen back to another host.
         away_seconds: the total time from each error response to containerd's next request to this node.
         has_had_lease: whether the pull was ever seen with a lease in the containerd namespace that the node watches.
@@ -117,6 +118,7 @@ class OpenPull:
     sampled_at: float
     root: Digest | None = None
     error: str | None = None
+    starved_share: float = 0.0
     was_declined: bool = False
     away_seconds: float = 0.0
     written_at: float = 0.0
@@ -139,15 +141,21 @@ class OpenPull:
     def sample(self, now: float) -> None:
         """Add the time since the last call to `waits`, under the causes that the open requests are waiting for.
 
-        Each open request accounts for an equal share of that time.
+        The time in which the node was starved goes to `CPU`, whatever the requests seem to wait for. Each open request
+        accounts for an equal share of the rest.
         """
         seconds = now - self.sampled_at
         if 0 <= seconds < SAMPLE_SECONDS_MIN:
             return
         self.sampled_at = now
+        if seconds < 0 or not self.requests:
+            return
+        starved_seconds = seconds * self.starved_share
+        if starved_seconds:
+            self.waits[CPU] += starved_seconds
         for request in self.requests:
-            if seconds > 0 and (wait := request.waits_for()) is not None:
-                self.waits[wait] += seconds / len(self.requests)
+            if (wait := request.waits_for()) is not None:
+                self.waits[wait] += (seconds - starved_seconds) / len(self.requests)
 
     def note_request(self, now: float) -> None:
         """Record that a request begins or ends now.

@@ -136,9 +136,13 @@ class Tracker:
 
     # Time
 
-    def sample(self, now: float) -> None:
-        """For each open pull, record what its requests have been waiting for since the last call."""
+    def sample(self, now: float, starved_share: float = 0.0) -> None:
+        """For each open pull, record what its requests have been waiting for since the last call.
+
+        `starved_share` is the share of that time, from 0 to 1, in which this node was starved of CPU time.
+        """
         for pull in self._open:
+            pull.starved_share = starved_share
             pull.sample(now)
 
     def check(self, activity: PullActivity | None, now: float) -> bool:

@@ -6,6 +6,7 @@ import time
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from contextlib import asynccontextmanager, contextmanager, suppress
 
+from app.concurrency.cpu_time import read_cpu
 from app.concurrency.tasks import Tasks
 from app.containerd.store import ContainerdStore
 from app.containerd.store.api import ContainerdUnavailable
@@ -59,6 +60,7 @@ class Pulls:
         self.served_bytes = self._tracker.served_bytes
         self._followers: list[Callable[[Pull], None]] = []
         self._work_followers: list[Callable[[Sequence[OpenPull]], None]] = []
+        self._starvation_followers: list[Callable[[float], None]] = []
         self._is_busy = asyncio.Event()
 
     def follow(self, follower: Callable[[Pull], None]) -> None:
@@ -72,6 +74,13 @@ class Pulls:
         has ended.
         """
         self._work_followers.append(follower)
+
+    def follow_starvation(self, follower: Callable[[float], None]) -> None:
+        """Register a function to be called with the seconds for which this node has just been starved of CPU time.
+
+        Starvation is measured only while a pull is open, so that an idle node does no work for it.
+        """
+        self._starvation_followers.append(follower)
 
     def records(self) -> list[Pull]:
         """Return the running and the recent pulls, newest first."""
@@ -158,12 +167,24 @@ class Pulls:
     async def _sample(self) -> None:
         while True:
             await self._is_busy.wait()
-            await asyncio.sleep(SAMPLE_SECONDS)
-            self._tracker.sample(time.time())
+            starved_share = await self._sleep_until_sample()
+            self._tracker.sample(time.time(), starved_share)
             for follower in self._work_followers:
                 follower(self._tracker.at_work())
             if not self._tracker.is_busy:
                 self._is_busy.clear()
+
+    async def _sleep_until_sample(self) -> float:
+        """Sleep for `SAMPLE_SECONDS`, and return the share of the elapsed time in which this node was starved."""
+        began = time.monotonic()
+        before = read_cpu()
+        await asyncio.sleep(SAMPLE_SECONDS)
+        after = read_cpu()
+        if before is None or after is None or not (seconds := after.starved_seconds_since(before)):
+            return 0.0
+        for follower in self._starvation_followers:
+            follower(seconds)
+        return min(seconds / (time.monotonic() - began), 1.0)
 
     async def _check(self) -> None:
         while True:

@@ -324,7 +324,7 @@ class UpstreamOptions(Options):
     mirror_timeout: Seconds = _option(
         "5s",
         "How long a /v2 request may wait for its first byte without progress. After that it fails, and "
-        "containerd falls back to the registry. While other nodes are overloaded, it grows to at most 26 s.",
+        "containerd falls back to the registry. While this node or others are overloaded, it grows to at most 26 s.",
         gt=0,
     )
 

@@ -82,8 +82,9 @@ class FailoverRunner:
         if content.location is None or not _may_fail_over(content, demand) or sender not in view.whole_holders(chunk):
             return False
         is_in_crowd = self._others(content) > 0
-        is_crowd_busy = is_in_crowd and self._peers.delays.are_most_late()
-        self._peers.download_rate.sending(sender, is_hindered=is_hindered or is_crowd_busy)
+        delays = self._peers.delays
+        is_overload = delays.is_starved() or (is_in_crowd and delays.are_most_late())
+        self._peers.download_rate.sending(sender, is_hindered=is_hindered or is_overload)
         name = common_name(content.key.text)
         if (failover := self._failovers.for_chunk(view, name, chunk)) is not None:
             return failover.leave_peer(_now())

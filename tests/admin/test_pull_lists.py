@@ -10,6 +10,7 @@ from app.admin import pull_lists as pulls_module
 from app.admin.content_lists import Items
 from app.admin.pull_lists import PullLists
 from app.cache.layout import Layout
+from app.download.wait_cause import CPU
 from app.errors import SourceUnavailable
 from app.observability.content_labels import Labels
 from app.observability.formats import Label
@@ -88,3 +89,10 @@ async def test_newest_pulls_of_all_nodes(monkeypatch: pytest.MonkeyPatch) -> Non
         "older_version": ["older"],
         "truncated": ["busy"],
     }
+
+
+def test_older_nodes_and_commands_know_the_kind_of_a_wait_for_cpu_time() -> None:
+    """They reject a whole list if one pull has another kind."""
+    pull = Pull(image=PUBLIC, registry="r.test", began_at=0, bytes=Bytes(), waited_for=CPU, waited_seconds=2)
+    sent = pulls_module._document(pull, "me", None).model_dump()["waited_for"]
+    assert sent == {"kind": "limit", "name": "CPU time", "seconds": 2}

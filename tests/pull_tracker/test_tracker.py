@@ -13,7 +13,7 @@ from app.content.digest import Digest
 from app.content.location import BlobInRegistry, ManifestInRegistry
 from app.content.requester import Requester
 from app.content.source import SourceKind
-from app.download.wait_cause import CONTAINERD, UPSTREAM, WaitCause
+from app.download.wait_cause import CONTAINERD, CPU, UPSTREAM, WaitCause
 from app.observability.metrics import PULL_SOURCES
 from app.pull_tracker.open_pull import (
     QUIET_SECONDS,
@@ -135,6 +135,34 @@ def test_longest_wait(
         machine.download(wait=wait)
     machine.store(seconds=unpacking)
     assert (machine.pull.waited_for, machine.pull.waited_seconds) == longest
+
+
+@pytest.mark.parametrize(
+    ("wait", "starved_share", "longest"),
+    [
+        pytest.param(PEER, 0.75, (CPU, 6), id="not a peer"),
+        pytest.param(UPSTREAM, 0.75, (CPU, 6), id="not the registry"),
+        pytest.param(None, 0.75, (CPU, 6), id="not containerd"),
+        pytest.param(UPSTREAM, 0.25, (UPSTREAM, 6), id="a registry that is slower still"),
+    ],
+)
+def test_starved_node_blames_its_own_cpu_time(
+    machine: Machine, wait: WaitCause | None, starved_share: float, longest: tuple[WaitCause, float]
+) -> None:
+    request = machine.tracker.begin(BlobInRegistry("r.test", "app", LAYER, requester=Requester.NODE), machine.now)
+    request.waits_for = lambda: wait
+    machine.now += 8
+    machine.tracker.sample(machine.now, starved_share)
+    assert (machine.pull.waited_for, machine.pull.waited_seconds) == longest
+
+
+def test_starvation_does_not_count_while_containerd_unpacks(machine: Machine) -> None:
+    machine.resolve()
+    machine.download()
+    machine.now += 8
+    machine.tracker.sample(machine.now, 1.0)
+    machine.store(seconds=0)
+    assert (machine.pull.waited_for, machine.pull.waited_seconds) == (CONTAINERD, 8)
 
 
 def test_concurrent_requests_share_the_time(machine: Machine) -> None:

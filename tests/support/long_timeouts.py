@@ -3,7 +3,8 @@
 A node gives up on a silent peer after one to three seconds, and then asks upstream. That is right in a cluster, but a
 test's peer is silent for as long whenever it gets no CPU time. So each node that `forked.py` starts waits for its peers
 as long as it would in an overloaded cluster, and never takes one for slow. A stopped or killed peer is still noticed at
-once, because its port refuses connections.
+once, because its port refuses connections. Nor does such a node measure its own waits for CPU time, which would replace
+the causes in its pull records and add a finding.
 
 Tests of the time-outs themselves use the fixture `real_timeouts`. They assert only what holds whenever a time-out
 expires: bytes, statuses and access. tests/search/histories proves copies and deadlines on a virtual clock. In
@@ -40,6 +41,7 @@ def make_patient() -> None:
     _replace("app.swarm.policy.delays:Delays.timeout", lambda _self: SECONDS)
     _replace("app.swarm.policy.delays:Delays.is_overloaded", lambda _self: False)
     _replace("app.swarm.failover:_may_fail_over", lambda _content, _want: False)
+    _replace("app.pull_tracker.watch:read_cpu", lambda: None)
 
     membership = pkgutil.resolve_name("peerd_gossip.membership.static")
     timing = membership.StaticTiming(answer_s=SECONDS / 2, failed_after_s=SECONDS)

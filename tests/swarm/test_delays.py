@@ -6,7 +6,7 @@ import pytest
 
 from app.swarm.client import peer_client
 from app.swarm.policy.deadline import RESPONSE_SECONDS
-from app.swarm.policy.delays import SAMPLE_SECONDS, SECONDS_MAX, Delays
+from app.swarm.policy.delays import SAMPLE_SECONDS, SECONDS_MAX, STARVED_HALF_LIFE_SECONDS, Delays
 from app.swarm.policy.transfer_watch import CHECK_SECONDS, RequestState, TransferWatch
 from peerd_gossip import Member
 from tests.support.clock import Clock
@@ -94,6 +94,21 @@ def test_far_node_gets_the_full_time_among_near_ones() -> None:
     assert [recent.connect_seconds(one) for one in ("near", "far")] == [0.3, 1.0]
     recent.connected("far", 0.001)
     assert recent.connect_seconds("far") == 0.3
+
+
+def test_own_starvation_outweighs_quick_responses_and_fades() -> None:
+    clock = Clock()
+    recent = Delays(clock)
+    for _ in range(32):
+        recent.add(0.005)
+    recent.starved(0.1)
+    assert not recent.is_starved()
+    recent.starved(7.9)
+    assert (recent.timeout(), recent.is_starved()) == (pytest.approx(8), True)
+    clock.now += 4 * STARVED_HALF_LIFE_SECONDS
+    assert (recent.timeout(), recent.is_starved()) == (pytest.approx(0.5), False)
+    recent.starved(100)
+    assert recent.timeout() == SECONDS_MAX
 
 
 def test_past_overload_is_forgotten() -> None:

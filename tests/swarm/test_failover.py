@@ -173,6 +173,19 @@ async def test_no_lease_is_taken_in_vain(tmp_path: Path, monkeypatch: pytest.Mon
             assert upstream.asked == 0
 
 
+async def test_a_starved_node_does_not_blame_the_holder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    upstream, reports = Upstream(), []
+    upstream.holder.delays.starved(1000)
+
+    def note_and_recover(_rate: object, _sender: str, *, is_hindered: bool) -> None:
+        reports.append(is_hindered)
+        upstream.holder.has_recovered = True
+
+    monkeypatch.setattr(download_rate.DownloadRate, "sending", note_and_recover)
+    async with after_read(tmp_path, upstream, Leases()):
+        assert set(reports) == {True}
+
+
 async def test_upstream_is_not_asked_if_another_node_has_the_lease(tmp_path: Path) -> None:
     upstream, leases = Upstream(), Leases()
     leases.ask(lease_name("url:test"), 0, "node-1", same_zone=True)

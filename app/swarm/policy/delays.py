@@ -7,6 +7,10 @@ responses that arrive are measured.
 
 On a full link, most responses are quick, but a connection that loses several packets in a row is silent for seconds. So
 the timeouts also grow while several peers send slowly.
+
+Responses reveal an overload only after several have arrived late, and the quick responses from before it still count.
+So the timeouts also grow by the time for which this node itself has lately been *starved*: ready to run, but without
+CPU time. Such a node sends its requests late and reads the responses late, so its peers only seem silent.
 """
 
 import math
@@ -32,6 +36,13 @@ PACE_SECONDS, PACE_TIMES, PACES_MAX = 10.0, 3, 16
 """Timeouts also grow if several peers send slowly: to the time that the median peer needs to send PACE_TIMES MiB. For
 that, each peer's *pace* (seconds per MiB) is remembered for PACE_SECONDS, for at most PACES_MAX peers."""
 
+STARVED_HALF_LIFE_SECONDS = 15.0
+"""Time for which this node was starved of CPU time counts half after this many seconds, a quarter after twice as many,
+and so on."""
+
+STARVED_SECONDS_MIN = 1.0
+"""This node counts as starved while its recent waits for CPU time add up to this many seconds."""
+
 NEXT_SECONDS, NEXT_SHARE = 0.25, 0.25
 
 CONNECT_SECONDS_MIN, CONNECT_SECONDS_MAX = 0.3, 1.0
@@ -52,6 +63,7 @@ class Delays:
         self._round_trips: deque[tuple[float, float]] = deque(maxlen=SAMPLES)
         self._paces: dict[str, tuple[float, float]] = {}
         self._far: frozenset[str] = frozenset()
+        self._starved = 0.0, -math.inf
 
     def add(self, seconds: float) -> None:
         """Record a delay: a response began after `seconds`, or a timer of this node fired that much too late."""
@@ -73,6 +85,19 @@ class Delays:
         others = [(name, pace) for name, pace in self._paces.items() if name != member]
         self._paces = dict([*others[1 - PACES_MAX :], (member, (seconds_per_mib, self._clock()))])
 
+    def starved(self, seconds: float) -> None:
+        """Record that this node has just been starved of CPU time for `seconds`."""
+        now = self._clock()
+        self._starved = self._starved_seconds(now) + seconds, now
+
+    def is_starved(self) -> bool:
+        """Return whether this node has lately been so short of CPU time that it cannot judge the speed of peers."""
+        return self._starved_seconds(self._clock()) >= STARVED_SECONDS_MIN
+
+    def _starved_seconds(self, now: float) -> float:
+        seconds, at = self._starved
+        return seconds * math.exp2((at - now) / STARVED_HALF_LIFE_SECONDS)
+
     def timeout(self) -> float:
         """Return for how many seconds a live peer may be silent under the current load.
 
@@ -82,7 +107,7 @@ class Delays:
         now = self._clock()
         paces = [seconds for seconds, at in self._paces.values() if at > now - PACE_SECONDS]
         by_pace = PACE_TIMES * median_low(paces) if len(paces) > 1 else 0.0
-        return min(max(_limit(self._delays, now), by_pace), SECONDS_MAX)
+        return min(max(_limit(self._delays, now), by_pace, self._starved_seconds(now)), SECONDS_MAX)
 
     def is_overloaded(self) -> bool:
         """Return whether the cluster is overloaded: a quarter of the recent responses took OVERLOAD_SECONDS or more.

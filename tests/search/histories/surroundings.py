@@ -428,6 +428,7 @@ def replaced_surroundings() -> Iterator[None]:
         "app.prepare.unpacking.Snapshots": lambda *_: PROCESS.get().machine.containerd,
         "app.cache.layout.Layout.disk": lambda _layout: PROCESS.get().machine.measured_disk(),
         "app.content.manifest_document.Platform.here": lambda: Platform("linux", PROCESS.get().machine.architecture),
+        "app.pull_tracker.watch.read_cpu": lambda: None,
         "pathlib.Path.write_text": _unless_full(Path.write_text),
         "os.pwrite": _unless_full(os.pwrite),
         # These only take time.

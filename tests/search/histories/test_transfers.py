@@ -11,6 +11,7 @@ from tests.search.histories.transfers.scenario import (
     MIB,
     SILENT,
     SIZE,
+    STARVED_SECONDS,
     Scenario,
 )
 from tests.search.histories.transfers.worker import Play, playing
@@ -127,6 +128,23 @@ def test_slow_holder_is_enough_while_upstream_is_down(play: Play) -> None:
     measured = play(Scenario(IMAGE, holding="a", pulling="b", rates={"a": 256 * KIB}, is_upstream_down=True))
     assert 1 <= measured.peer_copies < 1.1
     assert measured.seconds < 1.2 * SIZE / (256 * KIB)
+
+
+# Starved nodes
+
+
+def test_starved_crowd_is_slow_but_costs_one_copy(play: Play) -> None:
+    measured = play(Scenario(IMAGE, pulling="abcde", starved="abcde", size=CHUNK_BYTES))
+    assert measured.copies == pytest.approx(1, abs=0.01)
+    assert measured.seconds == pytest.approx(STARVED_SECONDS, abs=HEALTHY_SECONDS)
+
+
+@pytest.mark.parametrize("starved", "ab")
+def test_containerd_is_not_sent_away_while_a_starved_peer_replies(play: Play, starved: str) -> None:
+    """The other node waits for the chunk's owner for longer than --mirror-timeout, and then asks upstream itself."""
+    measured = play(Scenario(IMAGE, pulling="ab", starved=starved, size=CHUNK_BYTES))
+    assert measured.copies < 2.01
+    assert measured.seconds < STARVED_SECONDS + HEALTHY_SECONDS
 
 
 # Bandwidth limits

@@ -10,6 +10,7 @@ from types import SimpleNamespace
 from typing import Any
 from unittest.mock import patch
 
+from app.concurrency.cpu_time import CpuReading
 from app.download.range_fetch import _RangeTransfer
 from app.swarm.policy.delays import Delays
 from app.upstream.messages import Hop, UpstreamResponse
@@ -17,6 +18,7 @@ from peerd_gossip import Member
 from tests.search.histories.loop import PROCESS
 from tests.search.histories.machine import Machine
 from tests.search.histories.surroundings import PEER_SECONDS, RegistryClient, serve
+from tests.search.histories.transfers.scenario import STARVED_SECONDS
 from tests.search.histories.transfers.turns import Event, in_loop, in_thread, wait_for_futures
 
 PIECE_SECONDS = 0.02
@@ -31,6 +33,7 @@ class Link:
     def __init__(self, rate: float) -> None:
         self.rate = rate
         self.is_silent = False
+        self.is_starved = False
         self.sent = 0
         self._busy_until = 0.0
 
@@ -162,10 +165,18 @@ class _Download:
 
 class _ByteConnections(RegistryClient):
     async def exchange(self, hop: Hop, headers: Mapping[str, str], receive: Any, **_: object) -> UpstreamResponse:
+        if _link_of(PROCESS.get().machine).is_starved:
+            await asyncio.sleep(STARVED_SECONDS)
         answer = await self.send("GET", hop, headers=headers)
         if answer.status in (200, 206):
             await in_thread(partial(receive, answer, _Download(answer.body)))
         return answer
+
+
+def _read_cpu() -> CpuReading:
+    """A starved node gets 3 % of a core, and its event loop waits for more during 80 % of the time."""
+    seconds = time.monotonic() if _link_of(PROCESS.get().machine).is_starved else 0.0
+    return CpuReading(0.03 * seconds, 0.8 * seconds)
 
 
 @contextmanager
@@ -174,6 +185,7 @@ def with_links() -> Iterator[None]:
     replacements = {
         "app.swarm.client.peer_client._connect": _connect,
         "app.swarm.client.peer_client.ask": _Connection.ask,
+        "app.pull_tracker.watch.read_cpu": _read_cpu,
         "app.upstream.source.ByteConnections": _ByteConnections,
         "app.download.range_fetch._RangeTransfer._wait_for_turn": _WAIT_FOR_TURN,
         "app.download.range_fetch.threading": SimpleNamespace(Lock=threading.Lock, Event=Event),

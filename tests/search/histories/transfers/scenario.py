@@ -11,6 +11,9 @@ FAST = 100 * MIB
 SILENT, KILLED = "silent", "killed"
 """A silent node accepts connections and stays in gossip, but sends nothing else."""
 
+STARVED_SECONDS = 12.0
+"""Longer than `--mirror-timeout`, and than nodes wait for an owner without progress."""
+
 
 @dataclass(frozen=True)
 class Scenario:
@@ -22,6 +25,7 @@ class Scenario:
         idle: further nodes, which are only homes.
         failing: how some nodes fail, `fails_after` the clients have begun.
         rates: bytes per second of the nodes that send slowly.
+        starved: the nodes that are short of CPU time, so that each of their downloads begins `STARVED_SECONDS` late.
         upstream_rate: bytes per second of all upstream's responses together.
         options: of all nodes, in addition to the defaults.
     """
@@ -35,6 +39,7 @@ class Scenario:
     failing: Mapping[str, str] = field(default_factory=dict)
     fails_after: float = 0.0
     rates: Mapping[str, float] = field(default_factory=dict)
+    starved: str = ""
     upstream_rate: float = FAST
     is_upstream_down: bool = False
     options: Mapping[str, str] = field(default_factory=dict)
