@@ -52,9 +52,8 @@ def limit_cores(root: Path = Path("/")) -> float:
     limits = [math.inf]
     for folder in cgroup_folders("cpu", root):
         for names in (["cpu.max"], ["cpu.cfs_quota_us", "cpu.cfs_period_us"]):
-            with suppress(
-                OSError, ValueError
-            ):  # Without a limit, the quota is "max" in version 2, and -1 in version 1.
+            # Without a limit, the quota is "max" in version 2, and -1 in version 1.
+            with suppress(OSError, ValueError):
                 quota, period = (int(word) for name in names for word in (folder / name).read_text().split())
                 if quota > 0:
                     limits.append(quota / period)
