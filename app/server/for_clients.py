@@ -88,11 +88,27 @@ async def serve_clients(name: str, bound: socket.socket, app: App, *, drain_seco
         log_level="error",  # Any client could fill the log with warnings about invalid requests.
     )
     server = _UvicornServer(config)
-    async with listener.running(server.serve([bound]), stop=lambda: setattr(server, "should_exit", True)):
+    async with listener.running(server.serve([bound]), stop=server.stop):
         yield listener
 
 
 class _UvicornServer(uvicorn.Server):
+    def __init__(self, config: uvicorn.Config) -> None:
+        super().__init__(config)
+        self._stopped = asyncio.Event()
+
+    def stop(self) -> None:
+        """Make `serve` close the socket and return."""
+        self.should_exit = True
+        self._stopped.set()
+
+    async def main_loop(self) -> None:
+        """Update the `Date` header every second until `stop`. uvicorn's own loop wakes ten times as often."""
+        while not await self.on_tick(0):
+            with suppress(TimeoutError):
+                async with asyncio.timeout(1.0):
+                    await self._stopped.wait()
+
     def capture_signals(self) -> AbstractContextManager[None]:  # type: ignore[override]
         """Install no signal handlers, because the node has work to do on a signal before its listeners close."""
         return nullcontext()
