@@ -14,7 +14,7 @@ from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 
 from peerd_gossip._tasks import owned_tasks, sleep_until_set
-from peerd_gossip.filters.index import FilterIndex
+from peerd_gossip.filters.index import FilterIndex, OnChange
 from peerd_gossip.formats import MemberId
 from peerd_gossip.limits import Limits
 from peerd_gossip.member import Member, MembershipEvent, MemberState, join_address, split_address
@@ -182,6 +182,14 @@ class Gossip:
         """
         found = (self._roster.by_id(member) for member in self._index.holders(key))
         return [member for member in found if member is not None]
+
+    def follow_holders(self, on_change: OnChange) -> None:
+        """Call `on_change` whenever the result of `holders` may have changed, other than by a false positive.
+
+        The callback receives the keys that a member has added or withdrawn. It receives None if any key may be
+        affected, as when a member joins or fails. It must return quickly, and replaces any earlier callback.
+        """
+        self._index.on_change = on_change
 
     def members(self) -> list[tuple[Member, MemberState]]:
         """Return all known members with their state, including this one and those that failed or left recently."""
@@ -364,6 +372,7 @@ class Gossip:
                     queue.get_nowait()
                 queue.put_nowait(event)
         self._changes.extend(events)
+        self._index.on_change(None)  # `holders` returns only live members.
         self._wake.set()
 
     def _note_namesake(self, member: Member) -> None:

@@ -4,18 +4,22 @@ A lookup uses only this index in memory, and takes microseconds. Filters come fr
 arrival. A filter is refused if it would match almost every key, or if it does not fit in the memory limit.
 """
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 
 from peerd_gossip.filters.bloom import Bloom
 from peerd_gossip.filters.rows import RowTable
 from peerd_gossip.formats import MemberId, probes
 
+OnChange = Callable[[Iterable[int] | None], None]
+"""A callback that receives the keys whose holders may have changed, or None if that may be so for any key."""
+
 
 class FilterIndex:
-    """The filters of the other live members, searched together."""
+    """The filters of the other live members, searched together. `on_change` is called for each change of a filter."""
 
     def __init__(self, *, bytes_max: int = 512 << 20) -> None:
         """Create an empty index. `bytes_max` is the approximate memory limit for the filters and their tables."""
+        self.on_change: OnChange = lambda _keys: None
         self._bytes_max = bytes_max
         self._blooms: dict[MemberId, Bloom] = {}
         self._filter_bytes = 0
@@ -76,6 +80,7 @@ class FilterIndex:
             by_size.setdefault(bloom.size_log2, []).append((member, bloom))
         for size_log2, group in by_size.items():
             self._tables.setdefault(size_log2, RowTable(size_log2)).put(group)
+            self.on_change(None)
         return refused
 
     def apply(self, member: MemberId, added: tuple[int, ...], withdrawn: tuple[int, ...]) -> str | None:
@@ -94,6 +99,7 @@ class FilterIndex:
             for key in added:
                 self._unmask(key, member)
         self._tables[bloom.size_log2].add(member, positions)
+        self.on_change(added + withdrawn)
         return None
 
     def drop(self, member: MemberId) -> None:
@@ -108,6 +114,7 @@ class FilterIndex:
         table.drop(member)
         if not len(table):
             del self._tables[bloom.size_log2]
+        self.on_change(None)
 
     def _unmask(self, key: int, member: MemberId) -> None:
         masked = self._masked.get(key)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+from collections.abc import Iterable
 
 import hypothesis.strategies as st
 import pytest
@@ -34,6 +35,18 @@ class IndexMachine(RuleBasedStateMachine):
         self.index = FilterIndex()
         self.held: dict[MemberId, set[int]] = {}
         self.blooms: dict[MemberId, Bloom] = {}
+        self.unchanged: dict[int, set[MemberId]] = {}
+        self.index.on_change = self.note_change
+
+    def note_change(self, changed: Iterable[int] | None) -> None:
+        for key in UNIVERSE if changed is None else changed:
+            self.unchanged.pop(key, None)
+
+    @invariant()
+    def each_change_of_a_key_is_reported(self) -> None:
+        for key in UNIVERSE:
+            holders = {member for member, held in self.held.items() if key in held}
+            assert self.unchanged.setdefault(key, holders) == holders
 
     @rule(member=members, keys=keys, size=sizes)
     def add_filter(self, member: MemberId, keys: list[int], size: int) -> None:

@@ -49,6 +49,14 @@ def test_log_has_single_changes_and_a_summary_of_many(caplog: pytest.LogCaptureF
     assert caplog.messages == ["100 members at once: 100 alive", "member node-7 at 127.0.1.7:2: failed"]
 
 
+def test_follower_of_holders_learns_of_a_failed_member_at_once() -> None:
+    gossip, [other], changes = new_gossip(), members(1), []
+    gossip._report(other, MemberState.ALIVE)
+    gossip.follow_holders(changes.append)
+    gossip._report(other, MemberState.FAILED)
+    assert changes == [None]
+
+
 def test_interval_of_the_limits_applies_unless_the_configuration_has_its_own() -> None:
     limits = Limits(interval_s=0.05)
     gossips = new_gossip(), new_gossip(limits=limits), new_gossip(limits=limits, interval_s=0.1)
