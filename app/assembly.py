@@ -159,6 +159,7 @@ async def _open(settings: Settings, environ: Mapping[str, str], peer: socket | N
     advertiser = Advertiser()
     is_first_run = Layout(settings.cache_dir).is_new()
     stored = stored_kept_copies(Layout(settings.cache_dir))
+    cache_keys = advertiser.store_keys()
     cache = await enter(
         ChunkCache(
             settings.cache_dir,
@@ -168,7 +169,7 @@ async def _open(settings: Settings, environ: Mapping[str, str], peer: socket | N
             threads=threads,
             evicted=metrics.evicted.inc,
             corrupt=metrics.corrupt.labels("cache").inc,
-            listener=advertiser.store_keys(),
+            listener=cache_keys,
             kept=frozenset(parts_of(stored.values())),
         ).open()
     )
@@ -179,6 +180,7 @@ async def _open(settings: Settings, environ: Mapping[str, str], peer: socket | N
     until_handover = await enter(AsyncExitStack())
     gossip = await until_handover.enter_async_context(joined(settings, peer.getsockname()[1])) if peer else None
     kept_copies = KeptCopies(cache, stored, advertiser.store_keys())
+    cache_keys.follow(kept_copies.note_cache_change)
     return _Base(
         metrics,
         certificates,

@@ -238,6 +238,9 @@ class Kept(Protocol):
         A repository of images maps to one of its listed images. Any other scope maps to None.
         """
 
+    def revision(self) -> object:
+        """Return a value that changes whenever an earlier result of `scopes` or `replicas` may be outdated."""
+
     def is_list_complete(self) -> bool:
         """Return whether this node knows the whole keep list. If False, `scopes` may omit some listed scopes."""
 

@@ -17,7 +17,7 @@ The package works with these things:
 
 It follows four rules:
 
-1. There is no leader. Every second, each node computes its own goals from its list and the other nodes' advertisements.
+1. There is no leader. Each node computes its own goals from its list and the other nodes' advertisements.
 2. An old version is replaced only when the next version is complete, with its grants (the records of who may read it).
    If both versions do not fit, the old version may be given up earlier: see "Making room" below.
 3. The last copy of listed content is given up only if direct requests to upstream have just found the current version.
@@ -86,6 +86,22 @@ old version, unless that version was evicted to make room.
 A node that wants to give up its copy asks another replica to confirm that it has the same content. That replica
 confirms only after it has hashed its copy and made the dry run. If a model has become private, the other replica's copy
 may date from when the model was public. Such a copy counts only if that replica's goal is ready.
+
+Work follows changes
+--------------------
+
+Between attempts, a node repeats no lookup and no access decision. Each input has a counter that grows when the input
+changes. The loops compare these counters every second, and compute their results anew only after a change.
+
+    input                                                  counter
+    ----------------------------------------------------   -----------------------------
+    the list, and this node's goals                        `KeptList.revision`
+    the advertisements that this node has looked up        `Advertisements.revision`
+    the kept copies, and whether the cache has all parts   `KeptCopies.revision`
+    denials, access lists and the records of scopes        `LocalRecords.scope_revision`
+    the snapshots of unpacked images                       `Unpacker.losses`
+
+The first counter includes the next two. A status request does not rely on the counters: it checks each ready goal anew.
 
 When a kept copy is given up
 ----------------------------

@@ -91,7 +91,9 @@ class Keeping:
         self._context = context
         syncer = Syncer(context)
         interval = settings.keep_interval
-        reconciler = Reconciler(kept, syncer.fetch, preparing.unpacker, interval_seconds=interval, rng=rng)
+        reconciler = Reconciler(
+            kept, syncer.fetch, preparing.unpacker, access_control.records, interval_seconds=interval, rng=rng
+        )
         if settings.keep_file is None:
             preparing.unpacker.end_take_overs()
             kept.set_entries([])
@@ -104,7 +106,7 @@ class Keeping:
             tasks.keep_running(kept.kept_copies.hash_regularly, name="hashing kept content")
             retention = Retention(self._versions, syncer.is_at_upstream, interval_seconds=interval, rng=rng)
             tasks.keep_running(retention.run, name="releases of kept content")
-            public_recheck = PublicRecheck(context, interval_seconds=interval)
+            public_recheck = PublicRecheck(context, access_control.records, interval_seconds=interval)
             tasks.keep_running(public_recheck.announce, name="closed kept content")
             tasks.keep_running(public_recheck.ask_again, name="reopening kept content")
             tasks.keep_running(reconciler.run, name="kept goals")

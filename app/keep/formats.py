@@ -6,8 +6,9 @@ changed, nodes of two releases would silently miss each other's copies.
 """
 
 import hashlib
+import json
 import operator
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from enum import StrEnum
 from functools import cached_property, lru_cache
@@ -177,6 +178,19 @@ class KeptCopy:
             return f"commit {self.version}"
         return _short_hash(" ".join(sorted(self.parts)))
 
+    @cached_property
+    def text(self) -> str:
+        """This record as JSON."""
+        return _KEPT_COPY_JSON.dump_json(self).decode()
+
+
+_KEPT_COPY_JSON: Final = TypeAdapter(KeptCopy)
 
 KEPT_JSON: Final = TypeAdapter(dict[str, KeptCopy])
 """The format of `kept.json`: the kept copies, by goal ID."""
+
+
+def kept_json(kept_copies: Mapping[str, KeptCopy]) -> str:
+    """Return the text of `kept.json`. It is joined from each copy's text, so that only changed copies are encoded."""
+    members = (f"{json.dumps(goal_id)}:{kept_copy.text}" for goal_id, kept_copy in kept_copies.items())
+    return "{" + ",".join(members) + "}"

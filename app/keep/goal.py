@@ -74,6 +74,11 @@ class GoalProgress:
         return self.access.client_group if self.state == "ready" and isinstance(self.access, Servable) else None
 
     @property
+    def is_resolved(self) -> bool:
+        """Whether upstream responded normally to the last check."""
+        return isinstance(self.upstream_state, Resolved)
+
+    @property
     def is_steady(self) -> bool:
         """Whether all is well: the last attempt did not fail, and upstream responded normally to the last check."""
-        return isinstance(self.upstream_state, Resolved) and not self.failures
+        return self.is_resolved and not self.failures

@@ -5,6 +5,7 @@ This module also protects the content of these copies from eviction, even after 
 
 import asyncio
 import logging
+import operator
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from dataclasses import replace
@@ -19,7 +20,7 @@ from app.cache.layout import Layout, read_whole, write_whole
 from app.content.key import ContentKey
 from app.content.names import Name, Resolution
 from app.errors import ContentError, NotCached
-from app.keep.formats import KEPT_JSON, KeptCopy
+from app.keep.formats import KEPT_JSON, KeptCopy, kept_json
 
 log = logging.getLogger(__name__)
 
@@ -69,11 +70,16 @@ class KeptCopies:
     """The kept copies of this node, by goal ID.
 
     `listener` receives the gossip keys that advertise the blobs of these copies as kept.
+
+    Attributes:
+        revision: a counter that grows whenever a copy is added, changed or given up, and whenever the cache gains or
+            loses one of its parts. A change of `seen_at` alone does not count.
     """
 
     def __init__(
         self, cache: ChunkCache, stored: Mapping[str, KeptCopy], listener: KeyListener = advertised.NO_LISTENER
     ) -> None:
+        self.revision = 0
         self._cache = cache
         self._listener = listener
         self._marked: set[str] = set()
@@ -84,9 +90,21 @@ class KeptCopies:
         self._hashing = asyncio.Lock()
         self._on_names: Callable[[Mapping[Name, Resolution]], None] = lambda _names: None
         self._on_records: Callable[[Mapping[str, AccessRecord]], None] = lambda _records: None
-        self._goals_by_record: dict[str, list[str]] = {}
-        self._index_records()
+        self._records: dict[str, AccessRecord] = {}
+        self._goals_by_subject: dict[str | None, list[str]] = {}
+        self._whole_keys: set[str] = set()
+        for kept_copy in stored.values():
+            self._merge_records((), kept_copy.records)
+        self._index_subjects()
         self._mark_blobs()
+
+    def note_cache_change(self, keys: Iterable[str]) -> None:
+        """Handle the gossip keys that the cache has just advertised or withdrawn.
+
+        The cache does that whenever content becomes complete or incomplete, so `whole` changes only with `revision`.
+        """
+        if not self._whole_keys.isdisjoint(keys):
+            self.revision += 1
 
     def follow_names(self, on_names: Callable[[Mapping[Name, Resolution]], None]) -> None:
         """Call `on_names` with what the tags and URLs of all kept copies resolve to, now and after each change."""
@@ -107,21 +125,32 @@ class KeptCopies:
             names |= kept_copy.resolutions
         self._on_names(names)
 
-    def _index_records(self) -> None:
-        self._goals_by_record = {}
+    def _index_subjects(self) -> None:
+        self._goals_by_subject = {}
         for goal_id, kept_copy in self._by_goal.items():
-            for identity in kept_copy.records:
-                self._goals_by_record.setdefault(identity, []).append(goal_id)
+            self._goals_by_subject.setdefault(kept_copy.subject, []).append(goal_id)
+
+    def _merge_records(self, removed: Collection[str], added: Mapping[str, AccessRecord]) -> None:
+        """Update the merged access records, after copies have lost the records in `removed` and gained `added`.
+
+        `removed` has only the IDs. These records are merged again from all copies, because many may share a layer.
+        """
+        for identity in removed:
+            self._records.pop(identity, None)
+            if left := [one.records[identity] for one in self._by_goal.values() if identity in one.records]:
+                self._records[identity] = reduce(operator.or_, left)
+        for identity, record in added.items():
+            self._records[identity] = self._records[identity] | record if identity in self._records else record
 
     def record(self, identity: str) -> AccessRecord | None:
         """Return the access record with the ID `identity`, merged from all kept copies. None if no copy has it."""
-        records = [self._by_goal[goal_id].records[identity] for goal_id in self._goals_by_record.get(identity, ())]
-        return reduce(AccessRecord.__or__, records) if records else None
+        return self._records.get(identity)
 
     def _mark_blobs(self) -> None:
         before = self._marked
-        keys = (ContentKey(key) for kept_copy in self._by_goal.values() for key in kept_copy.keys)
-        self._marked = {advertised.kept(advertised.whole(key)) for key in keys}
+        keys = {key for kept_copy in self._by_goal.values() for key in kept_copy.keys}
+        self._whole_keys = {advertised.whole(ContentKey(key)) for key in keys}
+        self._marked = set(map(advertised.kept, self._whole_keys))
         self._listener.withdraw(before - self._marked)
         self._listener.advertise(self._marked - before)
 
@@ -131,6 +160,10 @@ class KeptCopies:
     def values(self) -> Collection[KeptCopy]:
         """Return the kept copies of all goals."""
         return self._by_goal.values()
+
+    def of_subject(self, subject: str) -> list[KeptCopy]:
+        """Return the kept copies of one repository or URL. `subject` is its hash."""
+        return [self._by_goal[goal_id] for goal_id in self._goals_by_subject.get(subject, ())]
 
     def get(self, goal_id: str) -> KeptCopy | None:
         """Return the kept copy of a goal, or None.
@@ -150,9 +183,7 @@ class KeptCopies:
         `subject` is the hash of the repository. All copies from that repository count, even if their entry is no longer
         on the keep list.
         """
-        return any(
-            one.is_deleted and (one.subject, one.version) == (subject, version) for one in self._by_goal.values()
-        )
+        return any(one.is_deleted and one.version == version for one in self.of_subject(subject))
 
     def _is_whole(self, kept_copy: KeptCopy) -> bool:
         entries = (self._cache.get(ContentKey(key)) for key in kept_copy.keys)
@@ -288,10 +319,9 @@ class KeptCopies:
     def update(self, goal_id: str, *, is_deleted: bool, seen_at: float = 0.0, was_named: bool = False) -> None:
         """Update the record of a goal's kept copy after a check of upstream. Do nothing if this node has no copy."""
         if (kept_copy := self._by_goal.get(goal_id)) is not None:
-            dated = replace(
-                kept_copy, seen_at=max(kept_copy.seen_at, seen_at), was_named=kept_copy.was_named or was_named
-            )
-            self._change(goal_id, replace(dated, is_deleted=is_deleted))
+            seen_at = max(kept_copy.seen_at, seen_at)
+            was_named = kept_copy.was_named or was_named
+            self._change(goal_id, replace(kept_copy, seen_at=seen_at, was_named=was_named, is_deleted=is_deleted))
 
     def give_up(self, goal_ids: Collection[str]) -> None:
         """Stop keeping the copies of these goals.
@@ -299,13 +329,16 @@ class KeptCopies:
         Their content stays in the cache until it is evicted like any other.
         """
         if goal_ids:
-            for kept_copy in filter(None, map(self._by_goal.get, goal_ids)):
+            ended = list(filter(None, map(self._by_goal.get, goal_ids)))
+            for kept_copy in ended:
                 self._on_records(kept_copy.records)
             self._by_goal = {one: kept_copy for one, kept_copy in self._by_goal.items() if one not in goal_ids}
+            self.revision += 1
+            self._index_subjects()
+            self._merge_records({identity for kept_copy in ended for identity in kept_copy.records}, {})
             self._protect()
             self._report_names()
             self._mark_blobs()
-            self._index_records()
             self.save(is_changed=True)
 
     def is_saved(self, goal_id: str) -> bool:
@@ -318,7 +351,7 @@ class KeptCopies:
         """Write the records to disk if they have changed, or if the last write has failed. A failure is only logged."""
         if is_changed or self._is_dirty:
             try:
-                write_whole(self._cache.layout.kept, KEPT_JSON.dump_json(self._by_goal).decode())
+                write_whole(self._cache.layout.kept, kept_json(self._by_goal))
                 self._saved = dict(self._by_goal)
                 self._is_dirty = False
             except OSError as error:
@@ -336,15 +369,20 @@ class KeptCopies:
         """
         old = self._by_goal.get(goal_id)
         self._by_goal[goal_id] = kept_copy
+        is_changed = old is None or replace(old, seen_at=kept_copy.seen_at) != kept_copy
+        if is_changed:
+            self.revision += 1
+        if old is None or old.subject != kept_copy.subject:
+            self._index_subjects()
+        if old is None or old.records != kept_copy.records:
+            self._merge_records(old.records if old else (), kept_copy.records)
         if old is not None and old.version != kept_copy.version:
             self._on_records(old.records)
         if old is None or old.names != kept_copy.names:
             self._report_names()
-        if old is None or old.records.keys() != kept_copy.records.keys():
-            self._index_records()
         if old is None or old.keys != kept_copy.keys:
             self._mark_blobs()
-        self.save(is_changed=old is None or replace(old, seen_at=kept_copy.seen_at) != kept_copy)
+        self.save(is_changed=is_changed)
 
     def _protect(self) -> None:
         self._cache.keep(frozenset(parts_of(self._by_goal.values())).union(*self._downloading.values()))

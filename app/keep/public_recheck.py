@@ -9,6 +9,7 @@ advertises the denial in gossip, so that other nodes do not report their copies 
 import asyncio
 import logging
 
+from app.access.records.local import LocalRecords
 from app.errors import PeerdError
 from app.keep.formats import AdvertisementKind
 from app.keep.goal import Goal
@@ -27,8 +28,9 @@ class PublicRecheck:
     Both loops run until cancelled, also on a node that has no kept copy.
     """
 
-    def __init__(self, context: KeepContext, *, interval_seconds: float) -> None:
+    def __init__(self, context: KeepContext, records: LocalRecords, *, interval_seconds: float) -> None:
         self._context = context
+        self._records = records
         self._list = context.versions.list
         self._interval_seconds = interval_seconds
 
@@ -37,12 +39,16 @@ class PublicRecheck:
 
         Images are left out: anonymous clients can still pull an image that was once public, even after a later denial.
         """
-        record = self._context.readiness.cluster_records.record
+        seen = None
         while True:
-            denied = (scope for scope, image in self._list.scopes.items() if image is None and record(scope).is_refused)
-            self._list.advertisements.publish(
-                "closed", (AdvertisementKind.CLOSED.about(scope.identity) for scope in denied)
-            )
+            if (inputs := (self._list.revision, self._records.scope_revision)) != seen:
+                seen = inputs
+                scopes = (scope for scope, image in self._list.scopes.items() if image is None)
+                denied = (scope for scope in scopes if self._records.get(scope).is_refused)
+                self._list.advertisements.publish(
+                    "closed", (AdvertisementKind.CLOSED.about(scope.identity) for scope in denied)
+                )
+            await self._list.has_entries.wait()
             await asyncio.sleep(POLL_SECONDS)
 
     async def ask_again(self) -> None:

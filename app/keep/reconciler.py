@@ -8,6 +8,7 @@ from contextlib import suppress
 from dataclasses import replace
 
 from app.access.background.readiness import Servable
+from app.access.records.local import LocalRecords
 from app.access.repositories import scope_of
 from app.concurrency.tasks import Tasks
 from app.content.digest import Digest
@@ -18,14 +19,14 @@ from app.errors import NotCached, PeerdError
 from app.keep.formats import AdvertisementKind
 from app.keep.goal import Goal, GoalProgress
 from app.keep.keep_list.kept_list import KeptList
-from app.keep.rules import Deleted, Outage, Resolved, UpstreamState
+from app.keep.rules import Deleted, Outage, UpstreamState
 from app.prepare.layers import Unsuitable
 from app.prepare.unpacking import Unpacker, UnpackTarget
 
 log = logging.getLogger(__name__)
 
 POLL_SECONDS = 1.0
-"""How often the loop looks at the goals. It reads only memory to do so."""
+"""How often the loop starts the attempts that are due, and looks whether its inputs have changed."""
 
 RETRY_SECONDS = 2.0
 """The pause after a failed attempt. It doubles with each further failure."""
@@ -50,6 +51,7 @@ class Reconciler:
         kept: computes this node's goals. The progress is published through `kept.advertisements`.
         fetch: brings the current version of a goal into the cache.
         unpacker: unpacks the images of goals with `unpack`.
+        records: has the denials that may end the clients' access to a ready goal.
         interval_seconds: the time between two checks of a goal at upstream.
         rng: spreads the checks of all nodes over time.
     """
@@ -59,6 +61,7 @@ class Reconciler:
         kept: KeptList,
         fetch: Callable[[GoalProgress], Awaitable[None]],
         unpacker: Unpacker,
+        records: LocalRecords,
         *,
         interval_seconds: float,
         rng: random.Random,
@@ -68,6 +71,7 @@ class Reconciler:
         self._fetch = fetch
         self._kept_copies = kept.kept_copies
         self._unpacker = unpacker
+        self._records = records
         self._interval_seconds = interval_seconds
         self._rng = rng
         self._woken = asyncio.Event()
@@ -76,27 +80,49 @@ class Reconciler:
         """Return the progress of all goals, or only of the goal with this ID.
 
         A ready goal is reported as waiting if some of its content has just been lost, or if its clients are no longer
-        authorized.
+        authorized. Each call checks that anew, so the result does not depend on whether the loop has noticed a change.
         """
         found = (one for identity, one in self._progress.items() if goal_id in (None, identity))
         return [replace(one, state="waiting") if self._has_lapsed(one) else one for one in found]
 
     async def run(self) -> None:
-        """Start the attempts that are due and advertise the progress, about once a second, until cancelled."""
+        """Start the attempts that are due, and update and advertise the progress after each change, until cancelled."""
         clock = asyncio.get_running_loop().time
         attempts: dict[str, asyncio.Task[None]] = {}
+        seen: object = None
         async with Tasks() as tasks:
             while True:
-                self._woken.clear()
-                await self._reconcile(attempts)
+                self._kept.reconcile()
+                if (inputs := self._inputs()) != seen or self._woken.is_set():
+                    seen = inputs
+                    self._woken.clear()
+                    await self._reconcile(attempts)
+                    self._kept.advertisements.publish("progress", self._to_advertise())
+                if self._kept.is_complete and all(one.is_hashed or one.failures for one in self._progress.values()):
+                    self._unpacker.end_take_overs()
+                now = clock()
                 for identity, progress in self._progress.items():
-                    is_running = identity in attempts and not attempts[identity].done()
-                    if not is_running and clock() >= progress.due_at:
+                    if now >= progress.due_at and (identity not in attempts or attempts[identity].done()):
                         attempts[identity] = tasks.create_task(self._attempt(progress), name=f"goal {identity}")
-                self._kept.advertisements.publish("progress", self._to_advertise())
-                with suppress(TimeoutError):
-                    async with asyncio.timeout(POLL_SECONDS):
-                        await self._woken.wait()
+                await self._wait(seen)
+
+    def _inputs(self) -> object:
+        """Return a value that changes whenever a ready goal may have lapsed, or the advertisements may be outdated.
+
+        It covers the list, gossip, the kept copies and their bytes, denials, snapshots, and the goals for which
+        upstream's last response was not `Resolved`. All else changes only in an attempt, which then wakes the loop.
+        """
+        unresolved = [identity for identity, one in self._progress.items() if not one.is_resolved]
+        return self._kept.revision, self._records.scope_revision, self._unpacker.losses, unresolved
+
+    async def _wait(self, seen: object) -> None:
+        """Wait for the next poll. A node whose list is empty waits for an entry, once it has given up all copies."""
+        if not self._kept.entries and self._kept.is_complete and self._inputs() == seen:
+            await self._kept.has_entries.wait()
+            return
+        with suppress(TimeoutError):
+            async with asyncio.timeout(POLL_SECONDS):
+                await self._woken.wait()
 
     async def _reconcile(self, attempts: dict[str, asyncio.Task[None]]) -> None:
         """Sync `_progress` with the current goals, and cancel the attempts for goals that were removed or changed.
@@ -104,7 +130,6 @@ class Reconciler:
         If a ready goal has lost some of its content, or its clients are no longer authorized, its next attempt becomes
         due immediately.
         """
-        self._kept.reconcile()
         goals = self._kept.goals
         for old in [one.goal for one in self._progress.values() if one.goal != goals.get(one.goal.id)]:
             if (attempt := attempts.pop(old.id, None)) is not None:
@@ -119,8 +144,6 @@ class Reconciler:
         for progress in filter(self._has_lapsed, self._progress.values()):
             progress.state = "waiting"
             progress.due_at = 0.0
-        if self._kept.is_complete and all(one.is_hashed or one.failures for one in self._progress.values()):
-            self._unpacker.end_take_overs()
 
     def _has_lapsed(self, progress: GoalProgress) -> bool:
         """Return whether a goal is marked as ready, although a pull would no longer work without upstream."""
@@ -170,6 +193,8 @@ class Reconciler:
         if (progress.state, progress.why) != previous:
             self._woken.set()
             _log_state(progress)
+        elif self._has_lapsed(progress):  # The loop may have seen the cause while the goal was not ready.
+            self._woken.set()
 
     async def _reach(self, progress: GoalProgress) -> None:
         goal = progress.goal
@@ -220,9 +245,7 @@ class Reconciler:
         goal = progress.goal
         if progress.failures:
             yield AdvertisementKind.FAILS.about(goal.id)
-        if (kept_copy := self._kept_copies.get(goal.id)) and (
-            kept_copy.is_deleted or not isinstance(progress.upstream_state, Resolved)
-        ):
+        if (kept_copy := self._kept_copies.get(goal.id)) and (kept_copy.is_deleted or not progress.is_resolved):
             yield AdvertisementKind.IRREPLACEABLE.about(goal.id)
             if kept_copy.is_deleted and isinstance(goal.reference, ImageReference):
                 scope = scope_of(goal.reference.location).identity

@@ -54,6 +54,10 @@ class KeptRepositories:
         self._list = versions.list
         self._content_of = content_of
 
+    def revision(self) -> int:
+        """Return a counter that grows whenever an earlier result of `scopes` or `replicas` may be outdated."""
+        return self._list.revision
+
     def is_list_complete(self) -> bool:
         """Return whether the list was read without errors. If not, `scopes` may lack a repository that is listed."""
         return self._list.is_complete and "list" not in self._list.faults

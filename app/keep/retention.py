@@ -72,6 +72,7 @@ class Retention:
                 for old_id, goal in self._kept.superseded.items():
                     if old_id not in running:
                         start(old_id, self._release_superseded(old_id, goal))
+                await self._kept.has_entries.wait()
                 await asyncio.sleep(POLL_SECONDS)
 
     def _should_release(self, goal: Goal) -> bool:

@@ -17,7 +17,13 @@ KEYS_PER_ADVERTISEMENT = 6
 
 HASHED_ADVERTISEMENTS_MAX = 4096
 """The size of the cache of advertisements' hashes. The cache saves CPU time, because the same advertisements are looked
-up every second."""
+up again and again."""
+
+WATCHED_KEYS_MAX = 60_000
+"""How many keys of looked-up advertisements a node watches for changes. That is enough for the longest keep list.
+
+Clients can cause any number of lookups. At the limit, the node assumes a change, and so starts to watch afresh.
+"""
 
 SETTLE_SECONDS = 2.0
 """How long after its start a node waits at least, before it assumes that it knows all peers (`is_settled`)."""
@@ -41,13 +47,23 @@ def filter_keys(text: str) -> list[str]:
 
 
 class Advertisements:
-    """The advertisements of all live nodes. `me` is this node's name, and `gossip` is None if it runs alone."""
+    """The advertisements of all live nodes. `me` is this node's name, and `gossip` is None if it runs alone.
+
+    Attributes:
+        revision: a counter that grows when an earlier result of `nodes` may be outdated. While it stays the same, a
+            caller need not repeat its lookups. Changes of other keys, such as those of the blobs that peers download,
+            do not count.
+    """
 
     def __init__(self, me: str, gossip: Gossip | None, listener: KeyListener) -> None:
         self.me = me
+        self.revision = 0
         self._gossip = gossip
         self._listener = listener
         self._own: dict[str, frozenset[str]] = {}
+        self._watched: set[int] = set()  # The keys that were looked up at this revision.
+        if gossip is not None:
+            gossip.follow_holders(self._note_change)
 
     def publish(self, topic: str, texts: Iterable[str]) -> None:
         """Replace this node's advertisements about `topic` with `texts`.
@@ -60,17 +76,30 @@ class Advertisements:
             self._own[topic] = new
         if new == before:
             return
-        self._listener.withdraw([key for text in before.difference(*self._own.values()) for key in filter_keys(text)])
-        self._listener.advertise([key for text in new - before for key in filter_keys(text)])
+        withdrawn = [key for text in before.difference(*self._own.values()) for key in filter_keys(text)]
+        added = [key for text in new - before for key in filter_keys(text)]
+        self._listener.withdraw(withdrawn)
+        self._listener.advertise(added)
+        self._note_change(map(key_hash, withdrawn + added))
 
     def nodes(self, text: str) -> frozenset[str]:
         """Return the names of the live nodes that advertise `text`, including this node if it does."""
+        if len(self._watched) >= WATCHED_KEYS_MAX:
+            self._note_change(None)
+        keys = _hashes(text)
+        self._watched.update(keys)
         own = frozenset([self.me] if any(text in texts for texts in self._own.values()) else [])
         if (gossip := self._gossip) is None:
             return own
-        holders = ({member.name for member in gossip.holders(one)} for one in _hashes(text))
+        holders = ({member.name for member in gossip.holders(one)} for one in keys)
         first = next(holders)
         return own.union(first and first.intersection(*holders))
+
+    def _note_change(self, keys: Iterable[int] | None) -> None:
+        """Begin a new revision if any of the changed `keys` was looked up. None means that any key may have changed."""
+        if keys is None or not self._watched.isdisjoint(keys):
+            self._watched.clear()
+            self.revision += 1
 
     def is_settled(self, running_seconds: float) -> bool:
         """Return whether this node knows the advertisements of its peers, or has waited long enough for them."""

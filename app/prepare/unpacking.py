@@ -166,6 +166,7 @@ class Unpacker:
         self._connect = partial(Snapshots, settings.containerd_socket, settings.containerd_namespace, pulling_since)
         self._folder = settings.containerd_content_dir
         self._plans: dict[UnpackTarget, _UnpackPlan] = {}
+        self.losses = 0  # How often the snapshots of an image were given up, so that `holds` may have become False.
         self._image_leases: list[_ImageLease] = []
         self._stopped: list[_ImageLease] = []  # Given up for lack of space, until that space is free again.
         self._obsolete: dict[str, float] = {}  # For each lease to delete, the earliest time for that.
@@ -179,7 +180,7 @@ class Unpacker:
     def holds(self, target: UnpackTarget, image: ImageReference) -> bool:
         """Return whether `image` is completely unpacked for `target`, so that a pull would have nothing to unpack.
 
-        This is called every second, so it does not ask containerd.
+        This is called often, so it does not ask containerd.
         """
         return self._is_pulled_for(target, image) or any(
             one.is_complete and (one.target, one.plan.image) == (target, image) for one in self._image_leases
@@ -505,6 +506,7 @@ class Unpacker:
     def _give_up(self, is_chosen: Callable[[_ImageLease], bool]) -> None:
         for image_lease in [one for one in self._image_leases if is_chosen(one)]:
             self._image_leases.remove(image_lease)
+            self.losses += 1
             self._discard(image_lease.lease)
 
     def _give_up_incomplete(self, target: UnpackTarget) -> None:

@@ -140,6 +140,9 @@ class Listed(Kept):
     def anonymous_denied_on(self, scope: Name) -> list[str]:
         return []
 
+    def revision(self) -> object:
+        return self.all_replicas()
+
     def is_list_complete(self) -> bool:
         return True
 

@@ -84,7 +84,7 @@ async def test_advertisements_about_a_held_image_that_upstream_has_deleted() -> 
         scopes_with_copies=lambda: [Name("scope")],
     )
     kept.copies_in.return_value = kept_copies.values()
-    reconciler = Reconciler(kept, fetch, Mock(), interval_seconds=60, rng=random.Random(1))
+    reconciler = Reconciler(kept, fetch, Mock(), Mock(), interval_seconds=60, rng=random.Random(1))
     with pytest.raises(TimeoutError):
         await asyncio.wait_for(reconciler.run(), 5)
     assert advertisements.latest == {
@@ -267,6 +267,7 @@ def test_later_fields_of_a_kept_copy() -> None:
         "records": {"part": {"grants": {"public": 10}}, "scope": {"wants_password": True}},
     }
     assert json.loads(formats.KEPT_JSON.dump_json({"goal": kept_copy})) == {"goal": stored}
+    assert json.loads(formats.kept_json({"goal": kept_copy, "other": kept_copy})) == {"goal": stored, "other": stored}
     assert formats.KEPT_JSON.validate_json(json.dumps({"goal": stored})) == {"goal": kept_copy}
 
 

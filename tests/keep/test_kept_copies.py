@@ -90,6 +90,20 @@ def test_grants_of_a_kept_copy_that_ends_stay_with_its_cached_bytes(tmp_path: Pa
     assert (records.get(key), kept_copies.record(record_id(key))) == (public, None)
 
 
+def test_record_of_a_shared_layer_has_the_grants_of_the_current_copies(tmp_path: Path) -> None:
+    def granted(*principals: str) -> AccessRecord:
+        return AccessRecord(grants=dict.fromkeys(principals, 1))
+
+    stored = {name: KeptCopy(name, 0.0, {}, records={"layer": granted(name)}) for name in "abc"}
+    held = KeptCopies(Mock(layout=Layout(tmp_path)), stored)
+    assert held.record("layer") == granted("a", "b", "c")
+    held.set_records("a", {"layer": granted("d")})
+    assert held.record("layer") == granted("b", "c", "d")
+    held.set_records("b", {})
+    held.give_up({"c"})
+    assert held.record("layer") == granted("d")
+
+
 def test_grants_of_a_kept_copy_are_also_where_earlier_releases_read_them(tmp_path: Path) -> None:
     cache = ChunkCache(tmp_path, quota=1 << 20, chunk_size=4096, threads=Mock())
     key, granted = ContentKey("url:1"), AccessRecord(grants={"alice": 1})

@@ -23,7 +23,7 @@ GOAL = Goal(parse_reference("https://files.test/a"))
 def keeper_of(fetch: Callable[[GoalProgress], Awaitable[None]]) -> tuple[Reconciler, MagicMock]:
     """A keeper with one goal, and its list."""
     kept = MagicMock(goals={GOAL.id: GOAL})
-    reconciler = Reconciler(kept, fetch, MagicMock(), interval_seconds=60, rng=random.Random(1))
+    reconciler = Reconciler(kept, fetch, MagicMock(), MagicMock(), interval_seconds=60, rng=random.Random(1))
     return reconciler, kept
 
 
@@ -69,7 +69,7 @@ async def test_snapshots_are_taken_over_before_upstream_is_asked_and_the_copy_is
     goal, digest = Goal(parse_reference("reg.test/app:v1"), unpack=True), f"sha256:{'a' * 64}"
     kept = MagicMock(goals={goal.id: goal}, kept_copies=KeptCopies(MagicMock(), {goal.id: KeptCopy(digest, 0.0, {})}))
     unpacker = MagicMock(holds=lambda *_: False, take_over=AsyncMock())
-    reconciler = Reconciler(kept, fetch, unpacker, interval_seconds=60, rng=random.Random(1))
+    reconciler = Reconciler(kept, fetch, unpacker, MagicMock(), interval_seconds=60, rng=random.Random(1))
     async with Tasks() as tasks:
         tasks.create_task(reconciler.run(), name="kept goals")
         await asyncio.sleep(99)

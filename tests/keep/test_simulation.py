@@ -41,16 +41,22 @@ class Node:
     It is its own `Advertisements` and `KeptCopies`; `disk` has the IDs of its goals, and survives it.
     """
 
-    excess_bytes = 0
+    excess_bytes = losses = scope_revision = 0
     versions: ReplicaVersions
 
     def __init__(self, cluster: "Cluster", me: str, disk: set[str]) -> None:
         self.me, self.disk, self.cluster = me, disk, cluster
         self.said: dict[str, frozenset[str]] = defaultdict(frozenset)
+        self._changes = 0
+
+    @property
+    def revision(self) -> int:
+        return self._changes + self.cluster.arrivals
 
     def publish(self, topic: str, advertisements: Iterable[str]) -> None:
         before, self.said[topic] = self.said[topic], frozenset(advertisements)
         if before != self.said[topic]:
+            self._changes += 1
             self.cluster.spread(self.me, self.said[topic] - before, before - self.said[topic])
 
     def nodes(self, advertisement: str) -> frozenset[str]:
@@ -76,6 +82,7 @@ class Node:
 
     def give_up(self, goal_ids: set[str]) -> None:
         self.disk -= goal_ids
+        self._changes += len(goal_ids)
 
     def drop_downloads(self) -> None:
         pass
@@ -103,6 +110,7 @@ class Node:
             self.cluster.counts["downloads"] += 1
             await asyncio.sleep(DOWNLOAD_SECONDS)
             self.disk.add(progress.goal.id)
+            self._changes += 1
         progress.is_checked = True
 
 
@@ -113,6 +121,7 @@ class Cluster:
         self.entries = listed(*entries)
         self.advertisements: dict[str, frozenset[str]] = defaultdict(frozenset)
         self.counts: Counter[str] = Counter()
+        self.arrivals = 0
         self.full: set[str] = set()
         self.nodes: dict[str, tuple[Node, Reconciler, asyncio.Task[None]]] = {}
         self.rng = random.Random(SEED)
@@ -121,6 +130,7 @@ class Cluster:
 
     def spread(self, name: str, added: Iterable[str], removed: Iterable[str]) -> None:
         def arrive() -> None:
+            self.arrivals += 1
             for advertisement in removed:
                 self.advertisements[advertisement] -= {name}
             for advertisement in added:
@@ -139,6 +149,7 @@ class Cluster:
         reconciler = Reconciler(
             kept,
             node.fetch,
+            node,
             node,
             interval_seconds=INTERVAL_SECONDS,
             rng=self.rng,
@@ -323,4 +334,4 @@ async def test_checks_that_change_nothing_cause_no_further_round(monkeypatch: py
         monkeypatch.setattr(Node, "publish", lambda _node, topic, _advertisements: cluster.counts.update([topic]))
         idle = await cluster.counted(3 * INTERVAL_SECONDS)
     assert idle["checks"] >= 200
-    assert 0 < idle["progress"] <= 3 * INTERVAL_SECONDS + 1
+    assert idle.keys() == {"checks"}

@@ -2,7 +2,7 @@
 
 from unittest.mock import Mock
 
-from app.peer_rpc.advertisements import Advertisements, filter_keys
+from app.peer_rpc.advertisements import KEYS_PER_ADVERTISEMENT, WATCHED_KEYS_MAX, Advertisements, filter_keys
 
 
 def test_keys_that_a_advertisement_puts_into_the_filter() -> None:
@@ -24,6 +24,15 @@ def test_advertisement_of_another_node_is_found_by_its_hashes() -> None:
         0x28FB342FB06DB752,
         0xD69B884840B71540,
     ]
+
+
+def test_too_many_lookups_count_as_a_change() -> None:
+    advertisements = Advertisements("node-0", None, Mock())
+    for number in range(WATCHED_KEYS_MAX // KEYS_PER_ADVERTISEMENT):
+        advertisements.nodes(str(number))
+    assert advertisements.revision == 0
+    advertisements.nodes("one more")
+    assert advertisements.revision == 1
 
 
 def test_advertisement_of_two_topics_is_withdrawn_with_the_last() -> None:

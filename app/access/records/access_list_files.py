@@ -27,9 +27,12 @@ class AccessListFiles:
     Each line of a list is stored as the name of an empty file in `folder`. An empty file needs no data block, so a
     denial can usually be saved even on a full disk. An unsaved denial would be lost at a restart, and the grant that it
     overrides would apply again.
+
+    `changes` counts the changes that may affect who is authorized. A mere renewal of dates does not count.
     """
 
     def __init__(self, folder: Path) -> None:
+        self.changes = 0
         self._folder = folder
         texts: defaultdict[Name, list[str]] = defaultdict(list)
         with suppress(OSError):
@@ -50,8 +53,7 @@ class AccessListFiles:
         old = self.get(scope)
         if (merged := old.without_future(now_ms()) | lines) == old or (new := merged.trimmed()) == old:
             return False
-        self._lists[scope] = new
-        self._save(scope, old, new)
+        self._replace(scope, new)
         return True
 
     def retire(self, scope: Name) -> None:
@@ -59,9 +61,14 @@ class AccessListFiles:
 
         Other nodes no longer report denials for that scope, so a remaining grant could outlive the client's access.
         """
-        old = self._lists.pop(scope)
-        if new := old.only_denials():
+        self._replace(scope, self.get(scope).only_denials())
+
+    def _replace(self, scope: Name, new: AccessList) -> None:
+        old = self._lists.pop(scope, _EMPTY)
+        if new:
             self._lists[scope] = new
+        if old.dates.keys() != new.dates.keys() or old.denied() != new.denied():
+            self.changes += 1
         self._save(scope, old, new)
 
     def _save(self, scope: Name, old: AccessList, new: AccessList) -> None:

@@ -94,12 +94,21 @@ class LocalRecords:
         self.denials = Denials(cache.layout.refusals)
         self.lists = AccessListFiles(cache.layout.access_lists)
         self._changes = 0
+        self._scope_changes = 0
         self._mark_older_files()
 
     @property
     def revision(self) -> int:
         """A counter that grows whenever a record or a denial changes, or `put` retries a failed write."""
         return self._changes + self.denials.changes
+
+    @property
+    def scope_revision(self) -> int:
+        """A counter that grows whenever a denial, the record of a scope, or the effect of an access list changes.
+
+        Of all that this node stores, only these can end the access to a kept copy, which has its own grants.
+        """
+        return self._scope_changes + self.denials.changes + self.lists.changes
 
     def _mark_older_files(self) -> None:
         """Migrate a cache from before 0.2.0, which has no records, by marking its files as `BEFORE_RECORDS`.
@@ -155,6 +164,8 @@ class LocalRecords:
         own = record_id(about)
         old = self._stored(own)
         is_new = record != old or list(record.grants) != list(old.grants)
+        if is_new and isinstance(about, Name):
+            self._scope_changes += 1
         # A record may have been trimmed from the disk before its content was cached.
         is_only_in_memory = bool(record.grants) and own not in self._table
         if is_new or is_only_in_memory:

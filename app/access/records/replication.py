@@ -57,8 +57,8 @@ POLL_SECONDS = 1.0
 LOOKUPS_PER_SECOND = 2000
 """The maximum number of replicas per second that a node looks up when it polls for changes, to limit CPU time.
 
-Each poll looks up the replicas of every private repository or URL on the keep list. With `n` replicas in total, polls
-are at least `n / LOOKUPS_PER_SECOND` seconds apart.
+After a change, a poll looks up the replicas of every private repository or URL on the keep list. With `n` replicas in
+total, polls are at least `n / LOOKUPS_PER_SECOND` seconds apart.
 """
 
 GATHER_SECONDS = 0.05
@@ -307,6 +307,8 @@ class AccessListReplication:
 
         clock = asyncio.get_running_loop().time
         poll_at = clock()
+        replicas: dict[Name, Sequence[str]] = {}
+        seen: object = None
         async with asyncio.TaskGroup() as tasks:
             while True:
                 self._woken.clear()
@@ -314,9 +316,10 @@ class AccessListReplication:
                 if clock() >= poll_at:
                     if self._kept.is_list_complete():
                         self.retire_unlisted()
-                    replicas = {
-                        scope: self.replica_names(scope) for scope in filter(self._is_private, self._kept.scopes())
-                    }
+                    if (inputs := (self._kept.revision(), self._records.scope_revision, len(self._news))) != seen:
+                        seen = inputs
+                        private = filter(self._is_private, self._kept.scopes())
+                        replicas = {scope: self.replica_names(scope) for scope in private}
                     due |= {scope for scope, names in replicas.items() if self._is_due(scope, names)}
                     poll_at = clock() + max(POLL_SECONDS, sum(map(len, replicas.values())) / LOOKUPS_PER_SECOND)
                 for scope in due - running:

@@ -18,8 +18,8 @@ from app.settings.loading import EMPTY_VALUES, KEEP_KEY, file_fault
 ENTRIES_MAX: Final = 500
 """The maximum number of entries in the list. A longer list is rejected.
 
-This limits gossip traffic and CPU use: each entry adds a few dozen keys to a node's Bloom filter, and causes some
-lookups every second.
+This limits gossip traffic and CPU use: each entry adds a few dozen keys to a node's Bloom filter, and causes a
+request to upstream every `--keep-interval`.
 """
 
 _KINDS: Final = {"image": ImageReference, "model": ModelReference, "url": FileReference}

@@ -5,6 +5,7 @@ A goal is an image, model or file that this node should keep, and a replica is a
 """
 
 import asyncio
+import math
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
@@ -31,7 +32,7 @@ LOOKUPS_PER_SECOND = 2000
 """The average number of nodes per second that may be ranked to decide which nodes keep which list entry.
 
 This limits CPU use. For example, 20 entries with `copies` in a cluster of 1,000 nodes need 20,000 lookups, so the
-decision is repeated only every 10 seconds.
+decision is repeated at most every 10 seconds, however often gossip changes.
 """
 
 
@@ -46,6 +47,7 @@ class KeptList:
             `scope_of` computes the keys.
         labels: the Kubernetes labels of this node; None while they are unknown.
         changed: an event that is set with each new list.
+        has_entries: an event that is set while the list has entries. Without entries, loops wait for it.
         goals: what this node should keep, by goal ID.
         spare: the goals whose copy on this node is no longer needed, because this node is not chosen to keep them and
             enough other nodes have a copy.
@@ -87,12 +89,21 @@ class KeptList:
         self._older_list_id = ""
         self._spread_at = 0.0
         self._lately_changed: set[str] = set()
+        self._change_count = 0
+        self._reconciled: object = None
+        self._deadline = math.inf
         self.changed = asyncio.Event()
+        self.has_entries = asyncio.Event()
+
+    @property
+    def revision(self) -> int:
+        """A counter that grows whenever the entries, the goals, the kept copies or looked-up advertisements change."""
+        return self._change_count + self.kept_copies.revision + self.advertisements.revision
 
     def reconcile(self) -> None:
         """Compute the goals from the list and from gossip, and give up the copies that have left the list.
 
-        Call this every second.
+        Call this every second. It does nothing unless an input has changed, or a `Placement` has reached a deadline.
         """
         now = asyncio.get_running_loop().time()
         if self.entries is None or now < self._due_at:
@@ -100,11 +111,15 @@ class KeptList:
         self._is_settled = self._is_settled or (
             bool(self.entries) and self.advertisements.is_settled(now - self._started_at)
         )
+        inputs = self.revision, self.labels, self._is_settled, now < self._spread_at
+        if inputs == self._reconciled and now < self._deadline:
+            return
         self.advertisements.publish("entries", self._to_advertise(self.entries, now))
         self._due_at = now
         self._place(now)
         if self.is_complete:
             self._end_unlisted()
+        self._reconciled = inputs
 
     def _place(self, now: float) -> None:
         """Compute `goals` and `spare`.
@@ -113,6 +128,7 @@ class KeptList:
         """
         goals: dict[str, Goal] = {}
         spare: dict[str, Goal] = {}
+        self._deadline = math.inf
         for identity, entries in self._by_goal.items():
             if mine := [entry.goal for entry in entries if self._is_mine(entry, now)]:
                 goals[identity] = max(mine, key=lambda goal: goal.unpack)
@@ -120,6 +136,8 @@ class KeptList:
                 goals[identity] = goal = replace(entries[0].goal, unpack=False)
                 if self._has_enough_other_replicas(goal, kept_copy.version):
                     spare[identity] = goal
+        if goals != self.goals:
+            self._change_count += 1
         self.goals = goals
         self.spare = spare
 
@@ -244,7 +262,7 @@ class KeptList:
     def copies_in(self, scope: Name) -> list[KeptCopy]:
         """Return this node's kept copies of a listed repository, including copies whose entry was replaced."""
         subjects = {goal.subject for goal in self.goals_in(scope)}
-        return [kept_copy for kept_copy in self.kept_copies.values() if kept_copy.subject in subjects]
+        return [kept_copy for subject in subjects for kept_copy in self.kept_copies.of_subject(subject)]
 
     def scopes_with_copies(self) -> list[Name]:
         """Return the listed repositories of which this node has at least one kept copy."""
@@ -324,7 +342,10 @@ class KeptList:
             self.is_irreplaceable(goal),
         )
         self._due_at += len(view.candidates) / LOOKUPS_PER_SECOND
-        return self._placements[entry.id].is_mine(entry.copies, view, now=now)
+        placement = self._placements[entry.id]
+        is_mine = placement.is_mine(entry.copies, view, now=now)
+        self._deadline = min(self._deadline, placement.next_deadline(now))
+        return is_mine
 
     def set_entries(self, entries: Sequence[ListEntry], *, is_complete: bool = True) -> None:
         """Replace the entries of the keep list.
@@ -354,7 +375,12 @@ class KeptList:
             or Placement(self.advertisements.me, one.goal.id, grace_seconds=self._grace_seconds, now=now)
             for one in entries
         }
+        self._change_count += 1
         self.changed.set()
+        if entries:
+            self.has_entries.set()
+        else:
+            self.has_entries.clear()
 
     def _index(self, entries: Sequence[ListEntry]) -> None:
         """Build the indexes of the entries by goal, by tag and by repository."""

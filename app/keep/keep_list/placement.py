@@ -11,6 +11,7 @@ that joins or leaves moves only its own share of the copies. Four rules refine t
   next node is chosen too.
 """
 
+import math
 from dataclasses import dataclass
 
 from app.keep.formats import ranked
@@ -62,7 +63,7 @@ class Placement:
     def is_mine(self, copies: int, view: View, *, now: float) -> bool:
         """Return whether this node should have one of the `copies`.
 
-        Call this regularly, because it also notices the replicas that disappear.
+        Call this after each change of the view, because it also notices the replicas that disappear.
         """
         chosen = self._chosen(copies, view, self._away(view, now))
         if now < self._announced_at:
@@ -70,6 +71,12 @@ class Placement:
         if self._me in chosen:
             return True
         return self._me in view.replicas and len(view.replicas.intersection(chosen)) < copies
+
+    def next_deadline(self, now: float) -> float:
+        """Return when the result of `is_mine` may change although the view does not, or infinity if it cannot."""
+        if now < self._announced_at:
+            return self._announced_at
+        return min(self._away_since.values(), default=math.inf) + self._grace_seconds
 
     def _away(self, view: View, now: float) -> frozenset[str]:
         """Return the replicas that have disappeared within the grace period, and may only be restarting.

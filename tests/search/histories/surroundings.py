@@ -157,6 +157,19 @@ class Gossip:
         self.process = process
         self.keys: frozenset[int] = frozenset()
         self.known: dict[str, tuple[Member, frozenset[int], float]] = {}
+        self._on_change: Callable[[Iterable[int] | None], None] = lambda _keys: None
+
+    def follow_holders(self, on_change: Callable[[Iterable[int] | None], None]) -> None:
+        self._on_change = on_change
+
+    def learn(self, known: dict[str, tuple[Member, frozenset[int], float]]) -> None:
+        """Replace what it knows of the other nodes, and report the changes."""
+        before, self.known = self.known, known
+        if before.keys() != known.keys():
+            self._on_change(None)
+        for name in before.keys() & known.keys():
+            if before[name][1] is not known[name][1]:
+                self._on_change(before[name][1] ^ known[name][1])
 
     def advertise(self, keys: Iterable[int]) -> None:
         self.keys = self.keys.union(keys)
@@ -187,11 +200,12 @@ async def spread(running: list[Gossip]) -> None:
         await asyncio.sleep(GOSSIP_SECONDS / 2)
         now = time.monotonic()
         for receiver in running:
+            known = receiver.known.copy()
             for sender, keys in sent:
                 is_other = sender.me.name != receiver.me.name and sender in running
                 if is_other and _is_reachable(sender.process, receiver.process.machine):
-                    receiver.known[sender.me.name] = sender.me, keys, now
-            receiver.known = {name: one for name, one in receiver.known.items() if now - one[2] < DETECTION_SECONDS}
+                    known[sender.me.name] = sender.me, keys, now
+            receiver.learn({name: one for name, one in known.items() if now - one[2] < DETECTION_SECONDS})
 
 
 @asynccontextmanager
@@ -205,7 +219,7 @@ async def _joined(*_: object) -> AsyncIterator[Gossip]:
         running.remove(gossip)
         for other in running:
             if _is_reachable(process, other.process.machine):
-                other.known.pop(gossip.me.name, None)
+                other.learn({name: one for name, one in other.known.items() if name != gossip.me.name})
 
 
 @asynccontextmanager
