@@ -267,6 +267,15 @@ async def test_hash_of_a_mistyped_password_is_not_passed_on(cluster: Cluster) ->
 
 
 @in_cluster
+async def test_denial_for_an_unlisted_repository_is_not_queued_for_exchange(cluster: Cluster) -> None:
+    """Clients can name any number of repositories, and the queue is cleaned only while the keep list is complete."""
+    node = await cluster.node()
+    with patch.object(node.kept, "is_list_complete", return_value=False):
+        assert not await node.admits(LAYER, Identity("Basic mallory"))
+        assert not node.replicas._news
+
+
+@in_cluster
 async def test_removed_entry_loses_its_grants_and_keeps_its_denials(cluster: Cluster) -> None:
     replica, witness = await cluster.replica(), await cluster.node()
     assert [await cluster.visit(ALICE), await witness.admits(LAYER, BOB)] == [True, True]

@@ -153,6 +153,13 @@ def test_default_folders_of_containerd_2(tmp_path: Path) -> None:
         assert ":".join(map(str, config.config_path)) == DEFAULT
 
 
+def test_only_containerd_2_has_a_folder_for_drop_ins(tmp_path: Path) -> None:
+    """In containerd 1.x, an imported section replaces the whole section, so a drop-in would discard other settings."""
+    path = write_files(tmp_path, {"config.toml": 'version = 2\nimports = ["FOLDER/conf.d/*.toml"]\n'})
+    assert read_config(path, ContainerdVersion(2, 0)).drop_ins == tmp_path / "conf.d"
+    assert read_config(path, ContainerdVersion(1, 7)).drop_ins is None
+
+
 def test_ignored_section(tmp_path: Path) -> None:
     path = write_files(tmp_path, {"config.toml": f"[{CRI}]\n{A}"})
     assert read_config(path, ContainerdVersion(1, 6, 20)) == ContainerdConfig(ignored=(f"[{CRI}]",))

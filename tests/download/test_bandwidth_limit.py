@@ -20,6 +20,7 @@ from app.download.bandwidth_limit import (
     OwnSchedule,
     Scheduler,
 )
+from app.download.fetch import CHECK_SECONDS, SHORT_IDLE_SECONDS
 from tests.content.core import CHUNK, Behaviour, FakeSource, ignores_ranges, pattern, running_core
 from tests.download.limited import MIB, receive, receive_many
 from tests.support.virtual_time import in_virtual_time
@@ -126,6 +127,18 @@ async def test_others_wait_only_for_a_fetch_that_they_could_not_overtake(
         assert upstream.fetched == []
         gate.opened.set()
         assert await core.read(content, entry) == upstream.data
+
+
+@pytest.mark.parametrize("is_queued", [True, False], ids=["waits for the limit", "has asked upstream"])
+async def test_fetch_without_readers_ends_soon_only_while_it_waits_for_upstream(
+    tmp_path: Path, is_queued: bool
+) -> None:
+    upstream = FakeSource(pattern(CHUNK), gate=asyncio.Event())
+    scheduler = Gate() if is_queued else OwnSchedule()
+    async with limited("upstream", scheduler) as limits, running_core(tmp_path, [upstream], limits=limits) as core:
+        fill = core.downloader.join(*core.content(upstream.data), 0, Demand(awaited=True))
+        await asyncio.sleep(SHORT_IDLE_SECONDS + CHECK_SECONDS)
+        assert fill.has_ended is is_queued
 
 
 @pytest.mark.parametrize("which", ["download", "upstream"])

@@ -1,5 +1,6 @@
 """What a node takes for a hub's answer about a file."""
 
+import json
 from types import SimpleNamespace
 from unittest.mock import AsyncMock
 
@@ -10,7 +11,7 @@ from app.errors import SourceLied
 from app.http1 import Headers
 from app.hub.listing import ListedFile
 from app.hub.response import HubResponse
-from app.hub.source import HubSource
+from app.hub.source import HubSource, Unlisted
 from app.hub.target import parse_target
 from app.upstream.messages import UpstreamResponse
 from tests.support.virtual_time import in_virtual_time
@@ -65,3 +66,19 @@ async def test_git_hash_tells_a_file_from_a_page_of_its_size() -> None:
     assert (await source.listed_file(target, None, listed))[1] == FILE
     with pytest.raises(SourceLied, match="a page instead of the file"):
         await source.listed_file(target, None, listed)
+
+
+@in_virtual_time
+async def test_file_list_with_masked_hashes_is_not_used() -> None:
+    """The hub may send one public file of a gated repository, and still hide the hashes of the other files."""
+    tree = parse_target(f"api/models/org/model/tree/{COMMIT}")
+
+    def source_with(sha256: str) -> HubSource:
+        public = {"type": "file", "path": "config.json", "size": 2}
+        gated = {"type": "file", "path": "w.bin", "size": 1000, "lfs": {"oid": sha256}}
+        responses = [UpstreamResponse(200, Headers([]), body) for body in (json.dumps([public, gated]).encode(), b"")]
+        return HubSource("https://hub.test", SimpleNamespace(ask=AsyncMock(side_effect=responses)))
+
+    assert (await source_with("a" * 64).listing(tree, None)).files.keys() == {"config.json", "w.bin"}
+    with pytest.raises(Unlisted):
+        await source_with("*" * 64).listing(tree, None)

@@ -82,6 +82,18 @@ async def test_snapshots_are_taken_over_before_upstream_is_asked_and_the_copy_is
 
 
 @in_virtual_time
+async def test_failing_goal_does_not_keep_the_leases_of_the_previous_process() -> None:
+    kept = MagicMock(goals={GOAL.id: GOAL})
+    unpacker = MagicMock()
+    fetch = AsyncMock(side_effect=UpstreamUnavailable("503"))
+    reconciler = Reconciler(kept, fetch, unpacker, MagicMock(), interval_seconds=60, rng=random.Random(1))
+    async with Tasks() as tasks:
+        tasks.create_task(reconciler.run(), name="kept goals")
+        await asyncio.sleep(1.5)
+        assert unpacker.end_take_overs.called
+
+
+@in_virtual_time
 async def test_query_shows_a_loss_at_once_and_changes_nothing() -> None:
     async def fetch(progress: GoalProgress) -> None:
         progress.is_checked = True

@@ -1,0 +1,33 @@
+"""What one attempt checks of a kept copy."""
+
+from unittest.mock import AsyncMock, MagicMock, patch
+
+from app.content.reference import parse_reference
+from app.keep.goal import Goal, GoalProgress
+from app.keep.rules import Outage, Resolved
+from app.keep.sync import Syncer
+
+
+async def test_missing_optional_content_is_looked_for_only_after_a_start_or_a_failure() -> None:
+    """The search sends requests to upstream, which each periodic check would otherwise repeat."""
+    content = AsyncMock()
+    content.has_left_out.return_value = False
+    context = MagicMock()
+    context.versions.list.kept_copies.hash = AsyncMock()
+    context.readiness.check = AsyncMock(return_value=(None, {}))
+    syncer = Syncer(context)
+    progress = GoalProgress(Goal(parse_reference("reg.test/app:v1")))
+
+    async def searches(upstream_state: Resolved | Outage) -> bool:
+        content.ask.return_value = upstream_state
+        content.has_left_out.reset_mock()
+        with patch("app.keep.sync.content_of", return_value=content):
+            await syncer.fetch(progress)
+        return content.has_left_out.called
+
+    assert await searches(Resolved())
+    assert not await searches(Resolved())
+    assert not await searches(Outage())
+    assert await searches(Resolved())
+    progress.failures = 1
+    assert await searches(Resolved())
