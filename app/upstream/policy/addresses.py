@@ -5,7 +5,7 @@ service. The lists are written out, with their sources, because the results of `
 between patch releases of Python (CVE-2024-4032).
 """
 
-from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network, ip_network
+from ipaddress import IPv4Address, IPv4Network, IPv6Network, ip_network
 
 from app.upstream.policy.url import Address
 
@@ -105,6 +105,6 @@ def is_allowed_by_name(address: Address) -> bool:
 
 def _without_nat64(address: Address) -> Address:
     """Return the IPv4 address that a NAT64 address contains. Any other address is returned unchanged."""
-    if isinstance(address, IPv6Address) and address in _NAT64:
+    if address in _NAT64:
         return IPv4Address(address.packed[-4:])
     return address
