@@ -81,6 +81,13 @@ async def test_private_repository_is_not_asked_anonymously_again(authorizers: Au
     assert authorizers.registry.asked == [ANONYMOUS, ALICE, ALICE]
 
 
+async def test_public_layer_is_not_recorded_as_a_public_manifest_of_its_repository(authorizers: Authorizers) -> None:
+    node = await authorizers.node()
+    authorizers.registry.sizes = {ANONYMOUS: SIZE}
+    assert await node.admits(LAYER)
+    assert not await node.cluster_records.is_public_in(subject(LAYER))
+
+
 async def test_only_accepted_credentials_work_in_an_outage_on_any_node(authorizers: Authorizers) -> None:
     first, second, authorizers.registry.sizes = (
         await authorizers.node(),
@@ -93,6 +100,20 @@ async def test_only_accepted_credentials_work_in_an_outage_on_any_node(authorize
     for node in (first, second):
         assert [await node.admits(LAYER, one) for one in (ALICE, BOB, ANONYMOUS)] == [True, False, False]
         assert not await node.admits(LAYER, ALICE, host=OWN_HOST)
+
+
+async def test_only_accepted_credentials_may_read_a_version_without_upstream(authorizers: Authorizers) -> None:
+    node = await authorizers.node()
+    authorizers.registry.sizes = {ALICE: SIZE}
+    assert await node.admits(LAYER, ALICE)
+    authorizers.begin_outage()
+    version = ContentVersion(ContentKey.of_digest(LAYER), None)
+    may_read = node._authorizer.fallbacks.may_read
+    assert [await may_read(subject(LAYER, one), one, version) for one in (ALICE, BOB, ANONYMOUS)] == [
+        True,
+        False,
+        False,
+    ]
 
 
 async def test_refused_credential_stays_refused_in_an_outage(authorizers: Authorizers) -> None:

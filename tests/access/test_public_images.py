@@ -145,3 +145,14 @@ async def test_inventory_tells_and_advertises_imported_images(
     inventory = await take_inventory(images, held, ShareRule(), children_of)
     assert inventory.images == {SCOPE: [IMPORTED if is_imported else PULLED]}
     assert (Name.of_imports(SCOPE) in difference(Inventory(), inventory).repositories_added) is is_imported
+
+
+async def test_inventory_has_only_the_images_that_may_be_shared() -> None:
+    async def children_of(_manifest: BlobDescriptor) -> tuple[BlobDescriptor, ...]:
+        return ()
+
+    target = BlobDescriptor("application/vnd.oci.image.manifest.v1+json", MANIFEST, 8)
+    images = [ImageRecord(f"{HOST}/{REPOSITORY}:1", target)]
+    held = {MANIFEST: StoredBlob(8)}
+    assert MANIFEST in (await take_inventory(images, held, ShareRule(frozenset({HOST})), children_of)).blobs
+    assert await take_inventory(images, held, ShareRule(frozenset({"other.test"})), children_of) == Inventory()

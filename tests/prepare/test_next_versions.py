@@ -197,6 +197,18 @@ async def test_old_and_imported_images_are_no_news_and_a_failed_notice_is_repeat
 
 
 @in_virtual_time
+async def test_a_pulled_image_is_not_announced_again_with_the_next_change() -> None:
+    (first,) = cluster = cluster_of(1)
+    first.pull(version(2))
+    await run_for(cluster, 10)
+    late = Node(cluster, "*/acme/*")
+    late.pull(version(1), age=NEW_SECONDS)
+    first.versions.changed(Change())
+    await run_for(cluster, 10)
+    assert late.notices == 0
+
+
+@in_virtual_time
 async def test_only_the_latest_images_are_wanted_and_only_for_a_while() -> None:
     (node,) = cluster_of(1)
     node.versions.receive(version(2, "registry.test/acme/unused"))

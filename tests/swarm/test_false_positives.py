@@ -34,6 +34,20 @@ def test_holder_is_asked_for_the_key_with_the_host(
         }
 
 
+@pytest.mark.parametrize("holder", [1, 2, 3])
+def test_nodes_whose_bit_fields_lack_the_chunk_are_asked_last(monkeypatch: pytest.MonkeyPatch, holder: int) -> None:
+    """The filters of all nodes match the whole blob."""
+    with ThreadPoolExecutor(1) as executor:
+        setup = SwarmSetup(executor)
+        setup.gossip.others = setup.nodes[1:]
+        whole = key_hash(advertised.whole(CONTENT.key))
+        monkeypatch.setattr(setup.gossip, "holders", lambda key: setup.gossip.others if key == whole else [])
+        for node in setup.gossip.others:
+            if node != setup.nodes[holder]:
+                setup.bitfields.learn(CONTENT.key.text, node.name, 0b10)
+        assert setup.candidate(0, awaited=True).name == setup.nodes[holder].name
+
+
 class LargeCluster(SwarmSetup):
     """Half of the filters match the content's key, and the others its mark. Only `holders` have it, and match both."""
 

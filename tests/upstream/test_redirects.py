@@ -1,3 +1,5 @@
+from unittest.mock import AsyncMock
+
 import pytest
 
 from app.errors import ContentUnknown, UpstreamDenied, UpstreamForbidden, UpstreamUnavailable
@@ -55,6 +57,16 @@ async def test_redirect_target_is_remembered(source: UpstreamSource) -> None:
         for start in range(5):
             assert await fetch(source, content(location, 256, etag('"e"')), start, start + 9) == DATA[start : start + 9]
         assert len(origin.asked) == 1
+
+
+async def test_listener_gets_the_size_of_the_whole_blob_from_a_redirected_range(open_source, serve) -> None:
+    store = await serve(serving(BLOB, ETag='"e"'))
+    registry = await serve(Registry(redirect=f"{store.url}/signed"))
+    source = await open_source(UpstreamConfig({"example.local": registry.url}, allow=("127.0.0.1:*",)))
+    source.follow_redirects(listener := AsyncMock())
+    assert await fetch(source, content(blob("example.local"), len(BLOB)), 5, 9) == BLOB[5:9]
+    _, url, stat = listener.call_args.args
+    assert (url, stat.size, stat.ranged) == (f"{store.url}/signed", len(BLOB), True)
 
 
 async def test_redirect_target_is_not_used_for_other_credentials(source: UpstreamSource) -> None:

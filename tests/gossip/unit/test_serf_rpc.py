@@ -364,6 +364,18 @@ async def test_member_without_tags_is_ignored_or_has_left() -> None:
         await until(lambda: reported[OTHER] is MemberState.FAILED)
 
 
+async def test_member_whose_event_was_lost_is_found_by_the_next_check_of_the_counts() -> None:
+    cluster = FakeCluster()
+    reported: dict[Member, MemberState] = {}
+    server, address = await started(cluster.agent)
+    config = SerfConfig(rpc_addr=address)
+    async with server, SerfMembership(config).running(ME, None, reported.__setitem__):
+        await asyncio.sleep(config.timing.settle_s + config.timing.sync_s)
+        cluster.add(OTHER)
+        await asyncio.sleep(config.timing.sync_s + 1)
+        assert reported.get(OTHER) is MemberState.ALIVE
+
+
 async def test_agent_that_has_missed_a_join_asks_another_one() -> None:
     cluster = FakeCluster()
     reported: dict[Member, MemberState] = {}
