@@ -8,10 +8,11 @@ from typing import Any
 from tests.search.histories.clients import PULL_SECONDS
 from tests.search.histories.machine import Machine
 from tests.search.histories.rules.limits import Limit, first_of
+from tests.search.histories.rules.ready import REPEAT_SECONDS
 from tests.search.histories.rules.violations import Violation
 from tests.search.histories.starts.catalog import HONEST, READERS
 from tests.search.histories.starts.pull import Pull
-from tests.search.histories.upstream import DROPS, FIREWALL, HANGS, ROBOT
+from tests.search.histories.upstream import DROPS, FIREWALL, HANGS, NO_TOKENS, ROBOT
 from tests.search.histories.versions import Version
 
 AFTERMATH_SECONDS = 3.0
@@ -147,6 +148,8 @@ class Starts:
         if outage is None and not has_started and not pull.image.foreign:
             assert not self._upstream.may_read(pull.visit.user, pull.image.repository), what
         if rows and not has_started:
+            if Row.SECRET in rows and self._was_hidden_from_node(pull, seconds):
+                rows = rows | {Row.SECRET: Limit.HIDDEN_FROM_NODE}
             limit = None if None in rows.values() else next(iter(rows.values()))
             self._world.excuse(Violation(9, f"{what}, against the rows {[row.name for row in rows]}"), limit)
         elif rows and seconds > (PULL_SECONDS if outage in (DROPS, HANGS) else QUICK_PULL_SECONDS):
@@ -157,6 +160,13 @@ class Starts:
             if has_started or 0 in pull.statuses:
                 raise Violation(9, f"{what}, but no node has that image, so the pull must end with an error")
             counts[Row.MISSING.value] += 1
+
+    def _was_hidden_from_node(self, pull: Pull, seconds: float) -> bool:
+        """Whether a pull has got only the 404 with which the registry has just denied the node credential."""
+        since = time.monotonic() - seconds - REPEAT_SECONDS
+        answers = self._upstream.answers_to(ROBOT, pull.image.repository)
+        is_hidden = any(one.at > since and one.status == 404 and not one.is_allowed for one in answers)
+        return is_hidden and self._upstream.outage == NO_TOKENS and set(pull.statuses) == {404}
 
     def _was_never_sent(self, image: Version) -> bool:
         is_pulled = image.id in self._with_past_pulls

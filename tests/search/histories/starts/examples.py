@@ -7,9 +7,9 @@ from tests.search.histories.steps import ALL, History, Step
 from tests.search.histories.upstream import FIREWALL, NO_TOKENS
 
 
-def _history(*steps: Step, nodes: str = "abc", with_credential: str = "", **more: Any) -> History:
+def _history(*steps: Step, nodes: str = "abc", with_credential: str = "", refusal: int = 401, **more: Any) -> History:
     """In the end, the last node pulls the images again, in an outage."""
-    return History(1, 401, dict.fromkeys(nodes, "x"), with_credential, steps, is_about_starts=True, **more)
+    return History(1, refusal, dict.fromkeys(nodes, "x"), with_credential, steps, is_about_starts=True, **more)
 
 
 def _start(node: str, person: str | None, tag: str, kind: str = "start_pod") -> Step:
@@ -59,5 +59,16 @@ EXAMPLES = {
     "firewall-blocks-the-nodes": _history(_start("a", None, f"{OPEN}:1"), nodes="ab", tried_in=(FIREWALL,)),
     "only-the-token-server-is-down": _history(
         _start("a", "alice", f"{RED}:all"), nodes="ab", has_tokens=True, tried_in=(NO_TOKENS,)
+    ),
+    "token-of-the-node-gets-a-404-until-it-expires": _history(
+        _start("a", "alice", f"{RED}:1"),
+        Step("outage", (NO_TOKENS,), 2),
+        _start("a", "alice", f"{RED}:1"),
+        Step("idle", (), 60),
+        _start("a", "alice", f"{RED}:1"),
+        nodes="ab",
+        with_credential="ab",
+        refusal=404,
+        has_tokens=True,
     ),
 }
