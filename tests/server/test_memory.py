@@ -119,7 +119,7 @@ async def test_requests_of_other_nodes_share_limited_memory(monkeypatch) -> None
 
 
 async def test_stalled_clients_keep_little_of_a_file_in_memory(tmp_path) -> None:
-    count, size = 200, 64 << 20
+    count, size = limits.connections_max(200), 64 << 20
     sending = 0
     all_have_begun = asyncio.Barrier(count)
 
