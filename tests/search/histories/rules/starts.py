@@ -123,7 +123,12 @@ class Starts:
             return rows
         if image.repository not in READERS:
             is_past = not self._with_past_pulls.isdisjoint(image.parts)
-            rows[Row.PUBLIC] = first_of({Limit.ONLY_RATE_LIMITED: is_past and outage in ("429", FIREWALL)})
+            rows[Row.PUBLIC] = first_of(
+                {
+                    Limit.ONLY_RATE_LIMITED: is_past and outage in ("429", FIREWALL),
+                    Limit.HANGS_FOR_EACH_LAYER: is_past and outage == HANGS,
+                }
+            )
         by_secret = [one for one in pulled if one.secret and one.secret == pull.visit.user]
         by_node = [one for one in pulled if one.is_by_node and machine.has_credential]
         for row, some in ((Row.SECRET, by_secret), (Row.NODE, by_node)):
