@@ -9,7 +9,7 @@ from app.swarm.policy import Reply, ReplyKind
 from tests.swarm.one_node import CONTENT, SwarmSetup
 
 
-def test_each_peer_shows_its_own_progress(executor: ThreadPoolExecutor) -> None:
+def test_every_reply_of_a_live_peer_is_activity(executor: ThreadPoolExecutor) -> None:
     setup = SwarmSetup(executor)
     setup.gossip.others = setup.nodes[1:]
     for node in setup.gossip.others:
@@ -29,5 +29,5 @@ def test_each_peer_shows_its_own_progress(executor: ThreadPoolExecutor) -> None:
     assert shows_activity(Reply(ReplyKind.COMING, received=9000))
     assert shows_activity(Reply(ReplyKind.COMING, received=10)), "another peer, which has less"
     assert not shows_activity(Reply(ReplyKind.FAILED))
-    assert not shows_activity(Reply(ReplyKind.COMING, received=10))
-    assert shows_activity(Reply(ReplyKind.COMING, received=9001))
+    assert shows_activity(Reply(ReplyKind.COMING, received=10)), "the fetch itself leaves a peer without progress"
+    assert shows_activity(Reply(ReplyKind.BUSY))
