@@ -413,16 +413,13 @@ def _send_file(wire: socket.socket, head: bytes, part: Slice) -> None:
     try:
         while offset < stop:
             try:
-                data = part.file.view(offset, stop - offset)
+                data = part.file.view(offset, min(stop - offset, TAKE_BYTES))
             except OSError as error:
                 raise BodyBrokenOff(f"the cache's file is unreadable: {error}") from error
             if not data:
                 raise BodyBrokenOff("the cache's file is too short")
+            wire.sendall(head + data if head else data)
+            head = b""
             offset += len(data)
-            if head:
-                wire.sendall(head + data[:TAKE_BYTES])
-                head, data = b"", data[TAKE_BYTES:]
-            for start in range(0, len(data), TAKE_BYTES):
-                wire.sendall(data[start : start + TAKE_BYTES])
     finally:
         wire.setblocking(False)
