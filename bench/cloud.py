@@ -19,16 +19,19 @@ from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
 
+from bench.containerd import new_image
 from bench.flashcrowd import MIB, REGISTRY_NAME, Published, World, crowd, pull, running_cluster, running_world
 from bench.report import check, print_table
 from tests.containerd.fleet import REGISTRY_PORT
+from tests.containerd.network import Host
 from tests.support.client import Client, in_registry
-from tests.support.oci import image_of, random_layer
 from tests.support.releases import program_of
 
 PORT = 5080
 BYTES_PER_S, DELAY_SECONDS = 10_000_000, 0.04
 LARGE_BYTES, OTHER_LAYERS = 256 * MIB * 6 // 10, 7
+LAYER_SIZES = [LARGE_BYTES, *[(256 * MIB - LARGE_BYTES) // OTHER_LAYERS] * OTHER_LAYERS]
+LINK_MBIT_PER_S = 1000
 REQUESTS_MAX = 30
 _SO_MAX_PACING_RATE = 47
 
@@ -46,12 +49,12 @@ CASES = [Case("all connections alike", None, 0.4), Case("every fourth has a tent
 
 
 class Cloud:
-    """A relay in front of the registry. `requests` has the head of each request."""
+    """A relay in front of the registry on `host`. `requests` has the head of each request."""
 
-    def __init__(self, world: World) -> None:
+    def __init__(self, host: Host) -> None:
         self.slow_every: int | None = None
         self.requests: list[bytes] = []
-        self._host = world.upstream
+        self._host = host
 
     @contextmanager
     def running(self) -> Iterator[None]:
@@ -90,8 +93,8 @@ def main() -> int:
     rows, is_met = [], True
     with ExitStack() as stack:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="peerd-bench-")))
-        world = stack.enter_context(running_world(folder, 1, 1000, None))
-        cloud, image = Cloud(world), publish(world)
+        world = stack.enter_context(running_world(folder, 1, LINK_MBIT_PER_S, None))
+        cloud, image = Cloud(world.upstream), publish(world)
         stack.enter_context(cloud.running())
         direct, _ = measure(world, cloud, image, [])
         for case in CASES:
@@ -115,8 +118,7 @@ def main() -> int:
 
 def publish(world: World) -> Published:
     """Publish the image."""
-    sizes = [LARGE_BYTES, *[(256 * MIB - LARGE_BYTES) // OTHER_LAYERS] * OTHER_LAYERS]
-    image = image_of([random_layer(f"cloud/{number}", size) for number, size in enumerate(sizes)], label="cloud")
+    image = new_image(LAYER_SIZES)
     world.registry.publish(image, "bench/cloud", "1")
     return Published("bench/cloud", image)
 

@@ -8,6 +8,9 @@ In the crowd `cells`, the nodes form two levels of cells, as a thousand would. W
 that version. In the crowd `one-core`, nodes, clients and the registry share one core. It may take any time. In the
 crowds with holders, further nodes have pulled the image before. In `slow-holder`, that node then sends slowly.
 
+`--quota CORES` slows the nodes further, with one CPU limit for all of them together. A crowd may then take any time,
+but no round may cost more than 1.2 copies.
+
 Each node gets the chart's liveness probe meanwhile. A crowd misses its goal if the kubelet would have restarted a node
 in any round.
 """
@@ -16,26 +19,33 @@ import argparse
 import math
 import os
 import shlex
+import signal
 import sys
 import tempfile
 import time
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
 
-from bench.flashcrowd import MIB, Crowd, crowd, published, pull, running_cluster, running_world
+from bench.cpu_groups import cpu_group
+from bench.flashcrowd import MIB, Crowd, crowd, print_comparison, published, pull, running_cluster, running_world
 from bench.liveness import Probe, Results, probing
+from bench.reference import unavoidable_seconds
 from bench.report import check, print_table
 from tests.support.forked import EXECUTABLE
+from tests.support.needs import Missing
 from tests.support.releases import program_of
 from tests.support.wire import Wire
 
 
 @dataclass(frozen=True)
 class Case:
-    """Links are in Mbit/s, sizes in MiB. `multiple_max` is of the time that a node's link needs."""
+    """Links are in Mbit/s, sizes in MiB, and the `quota` of all nodes together in cores.
+
+    `multiple_max` is the goal for the time less the unavoidable work, relative to the time that a node's link needs.
+    """
 
     nodes: int
     link: int | None
@@ -49,6 +59,7 @@ class Case:
     holder_link: int | None = None
     has_cells: bool = False
     has_one_core: bool = False
+    quota: float | None = None
 
 
 @dataclass(frozen=True)
@@ -87,6 +98,7 @@ CASES = {
     "one-core": Case(32, 8, 40, 48, multiple_max=math.inf, copies_max=1.15, has_one_core=True),
 }
 MIXED_COPIES_MAX = 1.3
+QUOTA_COPIES_MAX = 1.2
 GOSSIP_SECONDS = 3.0
 """Until all nodes know what the holders have."""
 
@@ -104,32 +116,35 @@ def main() -> int:
     parser.add_argument("cases", nargs="*", choices=[*CASES, []], help="crowds to measure (default: all)")
     parser.add_argument("--against", type=program_of, help="a release, or the program of another version")
     parser.add_argument("--half", type=Path, help="program of another version, for every other node")
+    parser.add_argument("--rounds", type=int, help="rounds of each crowd (default: from one to five)")
+    parser.add_argument("--quota", type=float, metavar="CORES", help="CPU limit of all nodes together, such as 0.5")
     arguments = parser.parse_args()
+    signal.signal(signal.SIGTERM, signal.default_int_handler)  # So that the cgroup is removed.
     programs = [None, arguments.against] if arguments.against else [None]
     probe = Probe.of_chart()
     print(f"liveness probe: {probe.path} every {probe.period_seconds} s, with a timeout of {probe.timeout_seconds} s")
     rows: list[tuple[str, ...]] = []
     is_met = True
-    for case in (CASES[name] for name in arguments.cases or CASES):
-        result, *others = medians(case, programs, arguments.half, probe)
-        if result is None:
+    for name in arguments.cases or CASES:
+        case = replace(CASES[name], rounds=arguments.rounds or CASES[name].rounds, quota=arguments.quota)
+        try:
+            ours, *others = in_turn(case, programs, arguments.half, probe)
+        except Missing as error:
+            raise SystemExit(f"cannot measure on this machine: {error}") from error
+        if len(ours) < case.rounds:
             rows.append((title(case), "a client failed", *[""] * (len(COLUMNS) - 2)))
             is_met = False
             continue
-        rows.append(row(case, result))
-        if case.link is not None and case.multiple_max < math.inf:
-            is_met &= check("time relative to the link", multiple(case, result.crowd), at_most=case.multiple_max)
-        is_met &= check("copies", result.crowd.copies, at_most=MIXED_COPIES_MAX if arguments.half else case.copies_max)
-        is_met &= check("failed probes in a row", result.failed_probes, at_most=probe.failure_threshold - 1)
+        rows.append(row(case, median(case, ours)))
+        is_met &= all(list(goals(case, ours, probe, is_mixed=arguments.half is not None)))
         for other in filter(None, others):
-            ratio = result.crowd.cpu_seconds / other.crowd.cpu_seconds
-            print(f"CPU time relative to the other version: {ratio:.2f}", flush=True)
+            print_comparison([one.crowd for one in ours], [one.crowd for one in other])
     print_table(COLUMNS, rows)
     return 0 if is_met else 1
 
 
-def medians(case: Case, programs: Sequence[Path | None], half: Path | None, probe: Probe) -> list[Measured | None]:
-    """Measure the programs in turn. Returns each one's median round, or None if a round failed."""
+def in_turn(case: Case, programs: Sequence[Path | None], half: Path | None, probe: Probe) -> list[list[Measured]]:
+    """Measure the programs in turn, and print each round. Returns each program's rounds, without those that failed."""
     results: list[list[Measured]] = [[] for _ in programs]
     for _ in range(case.rounds):
         for program, rounds in zip(programs, results, strict=True):
@@ -139,7 +154,22 @@ def medians(case: Case, programs: Sequence[Path | None], half: Path | None, prob
                 print(name, *row(case, rounds[-1]), sep="  ", flush=True)
             except RuntimeError as error:
                 print(name, error, flush=True)
-    return [median(case, rounds) if len(rounds) == case.rounds else None for rounds in results]
+    for name, rounds in zip(("peerd", "the other version"), results, strict=False):
+        print(f"copies of each complete round with {name}:", *(f"{one.crowd.copies:.2f}" for one in rounds), flush=True)
+    return results
+
+
+def goals(case: Case, rounds: Sequence[Measured], probe: Probe, *, is_mixed: bool) -> Iterator[bool]:
+    """Print each goal of a crowd, and yield whether it is met."""
+    result = median(case, rounds)
+    if case.quota is None:
+        if case.link is not None and case.multiple_max < math.inf:
+            seconds = result.crowd.slowest - unavoidable_seconds(case.nodes * case.size * MIB, is_cached=True)
+            yield check("net time relative to the link", multiple(case, seconds), at_most=case.multiple_max)
+        yield check("copies", result.crowd.copies, at_most=MIXED_COPIES_MAX if is_mixed else case.copies_max)
+    else:
+        yield check("copies of the worst round", max(one.crowd.copies for one in rounds), at_most=QUOTA_COPIES_MAX)
+    yield check("failed probes in a row", result.failed_probes, at_most=probe.failure_threshold - 1)
 
 
 def median(case: Case, rounds: Sequence[Measured]) -> Measured:
@@ -168,13 +198,19 @@ def measure(case: Case, program: Path | None, half: Path | None, probe: Probe) -
                 host.limit(case.holder_link)
         if case.has_one_core:  # Only now, because so many nodes would need minutes to start.
             stack.enter_context(on_one_core())
+        if case.quota is not None:
+            group = stack.enter_context(cpu_group())
+            group.limit(case.quota)
+            for pid in pids:
+                group.add(pid)
         connect = partial(Wire, "127.0.0.1", probe.port)
         probes = stack.enter_context(probing(probe, [partial(host.inside, connect) for host in world.hosts.values()]))
         try:
             return Measured(crowd(world, pull(world, image), pids, others), probes)
         except RuntimeError as error:
             failed = max(one.most_failures_in_a_row for one in probes)
-            raise RuntimeError(f"{error}; failed probes in a row: {failed}") from error
+            copies = world.registry.sent(image.image) / image.size
+            raise RuntimeError(f"{error} after {copies:.2f} copies; failed probes in a row: {failed}") from error
 
 
 @contextmanager
@@ -206,15 +242,17 @@ def launcher(folder: Path, case: Case, half: Path | None) -> Path:
     return script
 
 
-def multiple(case: Case, result: Crowd) -> float:
-    """Return the time of the slowest node as a multiple of the time that its link needs."""
-    return result.slowest / (case.size * MIB * 8 / 1e6) * (case.link or 0)
+def multiple(case: Case, seconds: float) -> float:
+    """Return a duration as a multiple of the time that a node's link needs."""
+    return seconds / (case.size * MIB * 8 / 1e6) * (case.link or 0)
 
 
 def title(case: Case) -> str:
     """Return the first column of a crowd's row."""
     cells = " in cells" if case.has_cells else ""
     core = " on one core" if case.has_one_core else ""
+    if case.quota is not None:
+        core += f" with a quota of {case.quota:g} cores"
     holders = f" and {case.holders} with the image" if case.holders else ""
     if case.holder_link is not None:
         holders += f" at {case.holder_link} Mbit/s"
@@ -224,7 +262,7 @@ def title(case: Case) -> str:
 def row(case: Case, measured: Measured) -> tuple[str, ...]:
     """Return the row of a crowd in the table."""
     result = measured.crowd
-    slowest = f"{result.slowest:.1f} s" + (f" ({multiple(case, result):.2f})" if case.link else "")
+    slowest = f"{result.slowest:.1f} s" + (f" ({multiple(case, result.slowest):.2f})" if case.link else "")
     cpu = f"{1000 * result.cpu_seconds / (case.nodes * case.size):.1f} ms/MiB"
     probes = str(measured.failed_probes), f"{1000 * max(one.slowest_seconds for one in measured.probes):.0f} ms"
     return title(case), slowest, f"{result.copies:.2f}", cpu, f"{result.longest_wait:.0f} s", *probes

@@ -9,12 +9,13 @@ can use its whole link, and all eight, which share upstream's link. Nodes find e
 image first, like nodes of a running cluster. There is one round per image, each with new nodes, and the median round is
 the result. `--against OTHER` measures another version in turn with this one. `python -m bench.flashcrowd`; exits with 1
 if the slowest node of a flash crowd took more than 1.35 times as long as a single client without peerd, the slowest of
-a rolling update more than 1.05 times, or if upstream sent more than 1.05 copies. `--picture FILE` draws the download
-rate of each node.
+a rolling update more than 1.05 times, or if upstream sent more than 1.05 copies. The time of a flash crowd counts
+without the unavoidable work of its nodes (`reference`). `--picture FILE` draws the download rate of each node.
 """
 
 import argparse
 import json
+import statistics
 import subprocess
 import sys
 import tempfile
@@ -29,6 +30,7 @@ from pathlib import Path
 
 from bench import processors
 from bench.picture import BLUE, RED, Axis, Line, Panel, draw
+from bench.reference import unavoidable_seconds
 from bench.report import check, print_table
 from bench.servers import cpu_seconds, peak_mib
 from tests.containerd.fleet import REGISTRY_PORT, RegistryHost, running_registry_host
@@ -41,7 +43,8 @@ from tests.support.releases import program_of
 
 MIB = 1 << 20
 GIB = 1 << 30
-LAYERS = 4
+LAYERS, SIZE_MIB = 4, 128
+LINK_MBIT_PER_S, UPSTREAM_MBIT_PER_S = 100, 200
 FORMER_MIB = 8
 NODES_IN_TURN = 3
 COPIES_MAX = 1.05
@@ -143,9 +146,9 @@ def main() -> int:
     """Measure and print the tables; returns 1 if a goal is missed."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--nodes", type=int, default=8)
-    parser.add_argument("--size", type=int, default=128, help="image size in MiB")
-    parser.add_argument("--link", type=int, default=100, help="link speed of a node in Mbit/s, in both directions")
-    parser.add_argument("--upstream", type=int, default=200, help="link speed of upstream in Mbit/s")
+    parser.add_argument("--size", type=int, default=SIZE_MIB, help="image size in MiB")
+    parser.add_argument("--link", type=int, default=LINK_MBIT_PER_S, help="Mbit/s of a node in each direction")
+    parser.add_argument("--upstream", type=int, default=UPSTREAM_MBIT_PER_S, help="Mbit/s of upstream")
     parser.add_argument("--rounds", type=int, default=3, help="rounds through the nodes")
     parser.add_argument("--against", type=program_of, help="a release, or the program of another version")
     parser.add_argument("--picture", type=Path, default=PICTURE)
@@ -178,7 +181,8 @@ def main() -> int:
         ("pulls", "slowest node without peerd", "with peerd", "copies without peerd", "with peerd", "CPUs busy"),
         (row(case, straight[case], middle(results[0])) for case, results in through.items()),
     )
-    met = [report(case, alone[case], results) for case, results in through.items()]
+    work = unavoidable_seconds(arguments.nodes * arguments.size * MIB, is_cached=True)
+    met = [report(case, alone[case], results, 0.0 if case.in_turn else work) for case, results in through.items()]
     arguments.picture.write_text(picture(world, straight[CASES[0]], middle(through[CASES[0]][0])))
     return 0 if all(met) else 1
 
@@ -328,8 +332,8 @@ def row(case: Case, straight: Crowd, through: Crowd) -> tuple[str, ...]:
     return case.name, *seconds, f"{straight.copies:.2f}", f"{through.copies:.2f}", f"{100 * through.busy:.0f} %"
 
 
-def report(case: Case, alone: Crowd, results: Sequence[Sequence[Crowd]]) -> bool:
-    """Print the rounds of each version; returns whether this version met its goals."""
+def report(case: Case, alone: Crowd, results: Sequence[Sequence[Crowd]], work_seconds: float) -> bool:
+    """Print the rounds of each version; returns whether this version met its goals, with `work_seconds` deducted."""
     print(f"{case.name}; one client alone takes {alone.slowest:.1f} s:")
     for name, rounds in zip(("peerd", "other version"), results, strict=False):
         for one in rounds:
@@ -337,9 +341,19 @@ def report(case: Case, alone: Crowd, results: Sequence[Sequence[Crowd]]) -> bool
                 f"  {name}: {one.slowest:.1f} s, {one.copies:.2f} copies, of which {one.past_nodes:.2f} bypassed the "
                 f"nodes, {one.cpu_per_gib:.1f} CPU s/GiB, {one.memory_mib:.0f} MiB of memory"
             )
+    for other in results[1:]:
+        print_comparison(results[0], other)
     ours = middle(results[0])
-    is_met = check("time relative to one client", ours.slowest / alone.slowest, at_most=case.multiple_max)
+    multiple = (ours.slowest - work_seconds) / alone.slowest
+    is_met = check("net time relative to one client", multiple, at_most=case.multiple_max)
     return check("copies", ours.copies, at_most=COPIES_MAX) and is_met
+
+
+def print_comparison(ours: Sequence[Crowd], other: Sequence[Crowd]) -> None:
+    """Print the median time and the median CPU time of this version's rounds, relative to those of another version."""
+    seconds = statistics.median(one.slowest for one in ours) / statistics.median(one.slowest for one in other)
+    cpu = statistics.median(one.cpu_seconds for one in ours) / statistics.median(one.cpu_seconds for one in other)
+    print(f"relative to the other version: time {seconds:.2f}, CPU time {cpu:.2f}", flush=True)
 
 
 def picture(world: World, straight: Crowd, through: Crowd) -> str:

@@ -26,13 +26,16 @@ from app.cache.layout import Layout, Meta, hash_of_checksums
 from app.content.digest import Digest
 from app.content.key import ContentKey
 from bench.cluster import NODE, certify, files_of
+from bench.reference import cpu_seconds_per_gib
 from bench.report import check, print_table
 from bench.servers import cpu_seconds, free_port, resident_mib, running, running_node
 
 RSS_MIB = 150
 """Most of it is Python and the libraries, which a node needs without any member (`bench.memory`)."""
 
-IDLE_PERCENT = 1.0
+IDLE_PERCENT, IDLE_MIB_PER_SECOND = 1.0, 3
+"""An idle node may need this share of a core, or what `reference` needs to forward at this rate, if that is more."""
+
 TRANSFERS = 8
 TRANSFER_BYTES_PER_SECOND = 2 << 20
 CHUNK_BYTES = 1 << 20
@@ -74,7 +77,8 @@ def main() -> int:
         ("members", "CPU when idle", "memory when idle", f"memory with {TRANSFERS} transfers"),
         [(f"{arguments.members:,}", f"{idle:.1f} % of a core", f"{at_rest:.0f} MiB", f"{resident:.0f} MiB")],
     )
-    is_met = check("idle CPU time in %", idle, at_most=IDLE_PERCENT)
+    forwarding_percent = 100 * cpu_seconds_per_gib(is_cached=False) * IDLE_MIB_PER_SECOND / 1024
+    is_met = check("idle CPU time in %", idle, at_most=max(IDLE_PERCENT, round(forwarding_percent, 2)))
     return 0 if check("memory in MiB", resident, at_most=RSS_MIB) and is_met else 1
 
 

@@ -14,12 +14,12 @@ import time
 from pathlib import Path
 from typing import NamedTuple
 
-from bench.containerd import LAYERS, MIB
+from bench.containerd import LAYERS, MIB, SIZE_MIB, new_image
 from bench.report import print_table
 from bench.servers import cpu_seconds
 from bench.topspeed import SETTLE_SECONDS
 from tests.containerd.fleet import Fleet, Machine, running_fleet
-from tests.support.oci import OciImage, image_of, random_layer
+from tests.support.oci import OciImage
 from tests.support.releases import program_of
 
 COLUMNS = ("first node", "sender", "receiver", "sender and receiver")
@@ -41,15 +41,14 @@ class CpuSeconds(NamedTuple):
 def main() -> None:
     """Measure and print the table."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--size", type=int, default=512, help="image size in MiB")
+    parser.add_argument("--size", type=int, default=SIZE_MIB, help="image size in MiB")
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--against", type=program_of, help="a release, or the program of another version")
     parser.add_argument("--without-sha", action="store_true", help="hide x86's SHA instructions from OpenSSL")
     arguments = parser.parse_args()
     if arguments.without_sha:
         hide_sha_instructions()
-    size = arguments.size * MIB // LAYERS
-    image = image_of([random_layer(f"bench/{number}", size) for number in range(LAYERS)], label="bench")
+    image = new_image([arguments.size * MIB // LAYERS] * LAYERS)
     programs = [None, *filter(None, [arguments.against])]
     rounds = [[measure(image, program).columns for program in programs] for _ in range(arguments.rounds)]
     ours, *others = ([*map(statistics.median, zip(*one, strict=True))] for one in zip(*rounds, strict=True))
@@ -86,7 +85,7 @@ def pull(fleet: Fleet, machine: Machine, name: str) -> list[float]:
     before = {one.node.program.pid: cpu_seconds(one.node.program.pid) for one in fleet.machines}
     machine.pull(name)
     time.sleep(SETTLE_SECONDS)
-    machine.node.program.wait_until(lambda: all(one["verified"] for one in machine.contents()), "done with the layers")
+    machine.wait_until_verified()
     return [cpu_seconds(pid) - earlier for pid, earlier in before.items()]
 
 

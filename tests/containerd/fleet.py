@@ -144,6 +144,10 @@ class Machine:
         found: list[dict[str, object]] = json.loads(self.node.ask("/api/v1/contents").body)["contents"]
         return found
 
+    def wait_until_verified(self) -> None:
+        """Wait until all content that the node lists is verified. A pulled layer is, once containerd has its file."""
+        self.node.program.wait_until(lambda: all(one["verified"] for one in self.contents()), "done with the layers")
+
     def served(self) -> dict[str, float]:
         """Bytes that the node has sent to its clients so far, by source, once its transfers have ended."""
         self.node.wait_until_idle()
@@ -192,12 +196,14 @@ def running_fleet(
     containerd: Callable[[Host, Path], Containerd] = Containerd,
     etc_hosts: Path | None = None,
     peerd: Path | None = None,
+    registry_port: int = REGISTRY_PORT,
 ) -> Iterator[Fleet]:
     """Run the machines a, b, … within this block. Yields when each node sees all others alive.
 
     `options` are for all nodes, and `own` has options of single nodes. Nodes in `by_api` read containerd's blobs only
     through its API. `containerd` creates the containerd for a host and its folder of mirror files. `etc_hosts` as in
-    `Host`. `peerd` is the program of another version.
+    `Host`. `peerd` is the program of another version. Machines reach the registry at `registry_port` of its host, where
+    the caller may run a relay.
     """
     with ExitStack() as stack:
         net = stack.enter_context(network())
@@ -219,7 +225,7 @@ def running_fleet(
                         folder / name,
                         name,
                         host,
-                        registry,
+                        f"http://{registry.host.address}:{registry_port}",
                         node_options,
                         by_api=name in by_api,
                         new_containerd=containerd,
@@ -253,7 +259,7 @@ def _machine(
     folder: Path,
     name: str,
     host: Host,
-    registry: RegistryHost,
+    registry_url: str,
     options: Sequence[str],
     *,
     by_api: bool,
@@ -264,7 +270,7 @@ def _machine(
     mirrors.mkdir(parents=True)
     (plain / REGISTRY_NAME).mkdir(parents=True)
     # containerd 1.6 rejects a file with a server but no host.
-    (plain / REGISTRY_NAME / "hosts.toml").write_text(f'server = "{registry.url}"\n[host."{registry.url}"]\n')
+    (plain / REGISTRY_NAME / "hosts.toml").write_text(f'server = "{registry_url}"\n[host."{registry_url}"]\n')
     with ExitStack() as stack:
         containerd = new_containerd(host, mirrors)
         stack.callback(containerd.close)
@@ -278,7 +284,7 @@ def _machine(
             *("--advertise-host", host.address),
             *("--membership", "static"),
             *("--cache-dir", str(folder / "cache")),
-            *("--registry", f"{REGISTRY_NAME}={registry.url}"),
+            *("--registry", f"{REGISTRY_NAME}={registry_url}"),
             *("--hosts", REGISTRY_NAME),
             *("--containerd-socket", str(containerd.socket)),
             *(() if by_api else ("--containerd-content-dir", str(containerd.content_dir))),
