@@ -2,6 +2,7 @@
 
     python -m bench                 run all, in two to three hours
     python -m bench memory gossip   run these
+    python -m bench --spegel PATH   run all, and also compare with this program of Spegel
     python -m bench --list
 
 Each benchmark is a module that also runs alone, with more options: `python -m bench.memory --help`. It prints its
@@ -31,6 +32,8 @@ BENCHMARKS = {
     "cloud": "one node and a registry that limits each connection",
     "containerd": "a rolling update through peerd, compared with pulls from the registry",
     "small_image": "the pull of a small image, on the first node and from a peer",
+    "busy_node": "a pull on a node whose other pods use all its CPU time",
+    "spegel": "pulls without a mirror, with Spegel and with peerd; needs --spegel",
     "shared_link": "a pull on a link that 16 pods fill with their downloads",
     "pull_cpu": "the CPU time of nodes while containerd pulls from the registry and from a peer",
     "rollout": "a rolling update in which nodes unpack the next version in advance",
@@ -62,6 +65,7 @@ COMPARING = (
     "crowds",
     "cloud",
     "small_image",
+    "busy_node",
     "shared_link",
     "pull_cpu",
     "overlaybd",
@@ -83,6 +87,7 @@ def main() -> int:
     parser.add_argument("names", nargs="*", choices=[*BENCHMARKS, []], help="benchmarks to run (default: all)")
     parser.add_argument("--list", action="store_true", help="list the benchmarks")
     parser.add_argument("--against", help=f"a release or a program, for {', '.join(COMPARING)}; not in the tables")
+    parser.add_argument("--spegel", type=Path, metavar="PATH", help="Spegel's program, for the benchmark spegel")
     arguments = parser.parse_args()
     if arguments.list:
         for name, summary in BENCHMARKS.items():
@@ -93,7 +98,8 @@ def main() -> int:
         print(f"== {name}: {BENCHMARKS[name]}", flush=True)
         began, ticks = time.monotonic(), processors.ticks()
         against = ["--against", arguments.against] if arguments.against and name in COMPARING else []
-        output, code = run([f"bench.{name}", *OPTIONS.get(name, ()), *against])
+        spegel = ["--spegel", str(arguments.spegel.resolve())] if arguments.spegel and name == "spegel" else []
+        output, code = run([f"bench.{name}", *OPTIONS.get(name, ()), *against, *spegel])
         shares = processors.since(ticks)
         withheld = f"the host withheld {100 * shares.kept_back / shares.busy:.0f} %"
         print(f"CPUs busy {100 * shares.busy:.0f} %; {withheld}")
@@ -102,7 +108,8 @@ def main() -> int:
         )
         has_missed |= code != 0
         today = datetime.datetime.now(datetime.UTC).date()
-        caption = f"`make bench BENCH={name}` on {today}; {processor()}, {os.cpu_count()} cores; {withheld}."
+        words = f'"{name} --spegel PATH"' if spegel else name
+        caption = f"`make bench BENCH={words}` on {today}; {processor()}, {os.cpu_count()} cores; {withheld}."
         PAGE.write_text(with_table(PAGE.read_text(), name, output, caption))
     return int(has_missed)
 

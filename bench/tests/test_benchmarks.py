@@ -7,7 +7,9 @@ import sys
 
 import pytest
 
+from bench import spegel
 from bench.__main__ import BENCHMARKS, PAGE, with_table
+from bench.busy_node import request_in
 
 BENCHMARK = ["timeit", "-n1", "-r1", "-s", "import os, time; print(os.getpid(), flush=True)", "time.sleep(60)"]
 
@@ -34,6 +36,21 @@ def test_page_gets_only_the_table_of_a_benchmark() -> None:
 def test_failed_benchmark_leaves_the_page_unchanged() -> None:
     page = "<!-- a -->\nold\n<!-- /a -->\n"
     assert with_table(page, "a", "Traceback (most recent call last):\n", "Today.") == page
+
+
+def test_without_spegel_its_table_stays(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
+    monkeypatch.setattr(sys, "argv", ["spegel"])
+    assert spegel.main() == 0
+    output, page = capsys.readouterr().out, PAGE.read_text()
+    assert "--spegel" in output
+    assert with_table(page, "spegel", output, "Today.") == page
+
+
+@pytest.mark.parametrize(
+    ("requests", "millicores"), [({"cpu": "500m"}, 500), ({"cpu": 1}, 1000), ({"cpu": "0.25"}, 250), ({}, 100)]
+)
+def test_busy_node_reads_the_request_as_the_chart_does(requests: dict[str, object], millicores: int) -> None:
+    assert request_in({"peerd": {"resources": {"requests": requests}}}) == millicores
 
 
 @pytest.mark.parametrize("name", BENCHMARKS)

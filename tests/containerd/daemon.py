@@ -113,6 +113,12 @@ class Containerd:
             )
         wait_until(self._responds, "containerd's start", pause=0.05, explain=self.log)
 
+    @property
+    def pid(self) -> int:
+        """The process ID of the running daemon."""
+        assert self._process is not None
+        return self._process.pid
+
     def _responds(self) -> bool:
         assert self._process is not None
         assert self._process.poll() is None, f"containerd did not start; its log says:\n{self.log()}"
