@@ -104,8 +104,8 @@ GOSSIP_SECONDS = 3.0
 
 WITH_SMALL_CELLS = """
 import peerd
-from app.swarm.policy import home
-home.UNDIVIDED_MAX, home.CELL_MAX, home.LEVEL_BITS = 8, 8, 1
+from app.swarm.policy import owners
+owners.UNDIVIDED_MAX, owners.CELL_MAX, owners.LEVEL_BITS = 8, 8, 1
 peerd.main()
 """
 
