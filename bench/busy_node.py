@@ -14,6 +14,7 @@ import argparse
 import json
 import signal
 import sys
+import time
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
@@ -38,7 +39,10 @@ LINK_MBIT_PER_S = 1000
 MULTIPLE_MAX = 1.25
 """How many times as long as without peerd a pull on a busy node may take with the production request."""
 
-FINDING = "short_of_cpu"
+FINDING = "cpu"
+REPORT_SECONDS = 2.0
+"""The time after a pull until a node's metrics show its finding."""
+
 PULLS = ("first node", "from a peer")
 
 
@@ -147,6 +151,7 @@ def has_finding(node: Node) -> bool:
         "without a running pull",
         holds=lambda pulls: all(pull["state"] != "running" for pull in pulls),
     )
+    time.sleep(REPORT_SECONDS)
     return node.metric("peerd_findings", kind=FINDING) > 0
 
 
