@@ -2,13 +2,14 @@
 
 from collections.abc import AsyncIterator
 from pathlib import Path
-from unittest.mock import patch
+from unittest.mock import Mock, patch
 
 import pytest
 
-from app.access.formats import AccessRecord
+from app.access.formats import AccessRecord, anonymous_denial_mark
 from app.access.records.local import Denials, LocalRecords
 from app.cache.chunk_cache import ChunkCache
+from app.cache.document_table import DocumentTable
 from app.cache.layout import Meta
 from app.cache.small_content import store
 from app.concurrency.threads import Threads
@@ -86,6 +87,20 @@ def test_denials_survive_a_restart_and_a_flood_displaces_none_of_a_known_credent
         denials.add(mark, was_accepted=False)
     denials.discard("c")
     assert [mark for mark in "abcde" if mark in Denials(tmp_path / "refused")] == ["a", "d", "e"]
+
+
+@pytest.mark.parametrize("is_full", [False, True], ids=["saved", "full disk"])
+async def test_anonymous_denial_ends_for_good_only_if_the_disk_takes_the_news(
+    cache: ChunkCache, monkeypatch: pytest.MonkeyPatch, is_full: bool
+) -> None:
+    if is_full:
+        monkeypatch.setattr(DocumentTable, "write", Mock(side_effect=OSError("No space left on device")))
+    records = LocalRecords(cache, dict, Listed())
+    records.denials.add(anonymous_denial_mark(SCOPE), was_accepted=True)
+    records.put(SCOPE, AccessRecord(is_private=True, is_refused=True))
+    records.end_anonymous_denial(SCOPE)
+    assert not records.get(SCOPE).is_refused
+    assert LocalRecords(cache, dict, Listed()).get(SCOPE).is_refused is is_full
 
 
 def test_repeated_denial_has_the_date_of_upstreams_newest_answer(tmp_path: Path) -> None:

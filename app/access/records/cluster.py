@@ -455,8 +455,7 @@ class ClusterRecords:
         """
         if self.access_list(scope).denies(anonymous := principal_in(scope)):
             self.replication.note_accepted(scope, LineKind.CLEARED, anonymous, response_date)
-        self._records.denials.discard(anonymous_denial_mark(scope))
-        self._records.put(scope, AccessRecord())
+        self._records.end_anonymous_denial(scope)
 
     def record_public_in(self, request: AccessRequest[Any], size: int | None) -> None:
         """Record that an anonymous request has got a manifest in this repository, for `is_public_in`."""

@@ -186,6 +186,15 @@ class LocalRecords:
             if self._table.blocks(kind) > self._next_trim[kind]:
                 self._trim(kind)
 
+    def end_anonymous_denial(self, scope: Name) -> None:
+        """Reset the record of a scope, and end its denial of anonymous requests.
+
+        If the disk refuses writes, the denial applies again after a restart. The version that upstream has just sent
+        was then not stored either, so the node would otherwise serve the older version, which upstream has denied.
+        """
+        self.put(scope, AccessRecord())
+        self.denials.discard(anonymous_denial_mark(scope), until_restart=bool(self._unsaved))
+
     def take_over(self, records: Mapping[str, AccessRecord]) -> None:
         """Merge the records of a kept copy, given by `record_id`, into this node's own records.
 
@@ -375,14 +384,15 @@ class Denials:
         if len(marks) > self._limit:
             self._remove(place, next(iter(marks)))
 
-    def discard(self, mark: str) -> None:
-        """Remove the denial that is stored under the name `mark`, if there is one."""
+    def discard(self, mark: str, *, until_restart: bool = False) -> None:
+        """Remove the denial that is stored under the name `mark`, if there is one. `until_restart` leaves its file."""
         for place, marks in self._oldest_first.items():
             if mark in marks:
-                self._remove(place, mark)
+                self._remove(place, mark, leaves_file=until_restart)
 
-    def _remove(self, place: Path, mark: str) -> None:
+    def _remove(self, place: Path, mark: str, *, leaves_file: bool = False) -> None:
         del self._oldest_first[place][mark]
         self.changes += 1
-        with suppress(OSError):
-            (place / mark).unlink()
+        if not leaves_file:
+            with suppress(OSError):
+                (place / mark).unlink()
