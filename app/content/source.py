@@ -286,6 +286,9 @@ class SourceSelector(Protocol):
     def others(self, content: Content) -> int:
         """Return how many other nodes are known to be fetching the blob."""
 
+    def is_whole_nearby(self, content: Content) -> bool:
+        """Return whether a peer in this node's zone has reported that it has all of the blob."""
+
     def link_share(self, content: Content) -> float:
         """Return the factor, at most 1, by which to scale the number of concurrent prefetches of this content.
 

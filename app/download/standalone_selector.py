@@ -30,6 +30,10 @@ class StandaloneSelector:
         """Return 0, because no other node fetches the blob."""
         return 0
 
+    def is_whole_nearby(self, content: Content) -> bool:  # noqa: ARG002
+        """Return False, because there are no peers."""
+        return False
+
     def link_share(self, content: Content) -> float:  # noqa: ARG002
         """Return 1, so that prefetching is not scaled down. `Parallelism` already adapts to the speed of the link."""
         return 1.0

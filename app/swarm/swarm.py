@@ -162,6 +162,18 @@ class Swarm:
         group = (location.host, location.repository) if location is not None and location.repository else name
         return self._peers.bitfields.crowd(name, every, group, time.monotonic())
 
+    def is_whole_nearby(self, content: Content) -> bool:
+        """Return whether a peer in this node's zone has reported that it has all of the blob.
+
+        The peer's bit field and its Bloom filter must agree, because a bit field may be old, and a match of the filter
+        may be a false positive.
+        """
+        every = (1 << chunk_count(content.size, self._chunk_size)) - 1
+        if not (names := self._peers.bitfields.whole_holders(common_name(content.key.text), every)):
+            return False
+        advertising = self._peers.advertising([advertised.whole(key) for key in keys_of(content)])
+        return any(member.name in names and member.zone == self._peers.gossip.me.zone for member in advertising)
+
     def link_share(self, content: Content) -> float:
         """Return the factor, at most 1, by which to scale the number of concurrent prefetches of the blob.
 

@@ -55,6 +55,10 @@ class Bitfields:
         """Return the nodes whose bit fields show that they have the chunk."""
         return [member for member, bits in self._of(content).items() if bits >> chunk & 1]
 
+    def whole_holders(self, content: str, every: int) -> set[str]:
+        """Return the nodes whose bit fields show that they have all chunks. `every` has a bit set for each chunk."""
+        return {member for member, bits in self._of(content).items() if bits & every == every}
+
     def lacking(self, content: str, chunk: int) -> set[str]:
         """Return the nodes whose bit fields show that they lack the chunk."""
         return {member for member, bits in self._of(content).items() if not bits >> chunk & 1}
