@@ -46,7 +46,7 @@ evicted. In a verified entry, the next source must send bytes with this checksum
 comes back different is a *disagreement*, and any digest verification in progress must start again.
 
 By rule 3, a dropped chunk's range of the data file is neither freed nor written again while the chunk is pinned. The
-bytes of a layer that containerd is pulling may lie outside the data file: see `transit`.
+bytes of a layer that containerd is pulling, or of a file on a slow disk, may lie outside the data file: see `transit`.
 
 One entry
 ---------

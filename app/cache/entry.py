@@ -90,6 +90,7 @@ class Entry:
         owned: whether the data belongs to the cache and counts towards its quota. If not, the data is in a file of
             another program.
         dropped_bytes: the total of all bytes that were received and then dropped, or refused by the disk.
+        skipped_bytes: the part of `dropped_bytes` that was left unwritten on purpose, to be fetched again (`transit`).
         sources: where each chunk came from, such as a peer or upstream. An item is removed once a client reads the
             chunk.
         fragments: small pieces of missing chunks, which were fetched to answer random reads.
@@ -111,6 +112,7 @@ class Entry:
         self.readers = 0
         self.disagreements = 0
         self.dropped_bytes = 0
+        self.skipped_bytes = 0
         self.trace_blocks = 0
         self.is_shared = False
         self.last_read = 0.0
@@ -179,6 +181,11 @@ class Entry:
         meta = self.meta
         shortfall = -meta.size % meta.chunk_size if self.has(meta.chunks - 1) else 0
         return self.present * meta.chunk_size - shortfall
+
+    @property
+    def lost_bytes(self) -> int:
+        """The total of all bytes that were received, but that the cache could not hold."""
+        return self.dropped_bytes - self.skipped_bytes
 
     @property
     def begun_bytes(self) -> int:

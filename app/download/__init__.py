@@ -68,7 +68,8 @@ also prefers the chunks that containerd needs next.
 
 Other clients get their chunks through the kernel's page cache. So that the chunks are still there when they are read,
 `prefetch` stays within a limited distance, the *lead*, of a client that downloads a whole file. For the same reason,
-`digest_verification` slows that client down if hashing falls behind.
+`digest_verification` slows that client down if hashing falls behind. If the disk is slower than a peer that has the
+whole file, the chunks pass through memory instead, and are fetched again later (`app.cache.transit`).
 
 How a client reads
 ------------------

@@ -4,7 +4,7 @@ Each file has one set of prefetch workers, and the files of a host share a few p
 client reads a whole file, prefetching lasts while the client reads. With `--prefetch`, a file is also prefetched if a
 client reads only some of it, and prefetching continues for a while after a local client has left.
 
-Prefetching waits while unread chunks fill its share of the cache (`cursors`), and while containerd cannot keep up
+Prefetching waits while unread chunks fill its share of the cache (`cursors`), or the memory for chunks in transit
 (`app.cache.transit`). As background work, it also waits while clients need the link (`background_priority`). It stops
 when the file is complete, when the file no longer fits into the cache, when a chunk cannot be obtained, or when no
 client has read the file for a while. If upstream denies the credential, prefetching continues with the next client that
@@ -279,7 +279,7 @@ class Prefetcher:
     async def _work(self, content: Content, entry: Entry, host: Host, worker: int) -> None:
         plan = self._plans[entry]
         postponed = 0
-        dropped = entry.dropped_bytes
+        lost = entry.lost_bytes
         while True:
             with await self._turn(entry, worker):
                 # The workers that already wait for a turn read the new value too.
@@ -288,7 +288,7 @@ class Prefetcher:
                 async with host.prefetch(demand, worker, lambda: plan.link_share):
                     if self._is_over(entry):
                         return
-                    if entry.dropped_bytes != dropped or not self._downloader.cursors.fits(entry):
+                    if entry.lost_bytes != lost or not self._downloader.cursors.fits(entry):
                         # Prefetching would evict chunks and fetch them again, endlessly.
                         self._stops[entry] = _Stop(self._cache.clock())
                         return
@@ -367,11 +367,19 @@ class Prefetcher:
         return min(chunks, max(chunks if cursor.needs_all else cursor.done for cursor in cursors) + lead)
 
     def _unplanned(self, entry: Entry, stop: int) -> int:
-        """Return the bit set of the missing chunks before `stop` that no running fetch will bring."""
-        return ((1 << stop) - 1) & ~(entry.bits | self._downloader.pending(entry))
+        """Return the bit set of the chunks before `stop` that should be prefetched, and that no fetch will bring."""
+        return ((1 << stop) - 1) & ~(entry.bits | self._skipped(entry) | self._downloader.pending(entry))
+
+    def _skipped(self, entry: Entry) -> int:
+        """Return the bit set of the missing chunks that no client needs, and that `app.cache.transit` fetches later."""
+        if not (skipped := self._cache.transit.skipped(entry)):
+            return 0
+        passed = min((cursor.done for cursor in self._downloader.cursors.of(entry)), default=entry.meta.chunks)
+        return skipped & ((1 << passed) - 1)
 
     def _is_over(self, entry: Entry) -> bool:
-        return entry.whole or self._plans[entry].has_failed or not self._is_wanted(entry)
+        has_all = entry.present + self._skipped(entry).bit_count() == entry.meta.chunks
+        return has_all or self._plans[entry].has_failed or not self._is_wanted(entry)
 
     def _is_wanted(self, entry: Entry) -> bool:
         if self._cache.get(entry.meta.key) is not entry:

@@ -11,8 +11,9 @@ import asyncio
 import logging
 import weakref
 from collections.abc import AsyncGenerator
-from contextlib import ExitStack, aclosing
+from contextlib import ExitStack, aclosing, suppress
 from dataclasses import dataclass, replace
+from functools import partial
 from typing import Self
 
 from app.cache.checks_ahead import AHEAD_CHUNKS, GROUP_CHUNKS
@@ -20,8 +21,10 @@ from app.cache.chunk_cache import TRUST_SECONDS, ChunkCache
 from app.cache.entry import Entry
 from app.cache.layout import Meta
 from app.cache.open_file import Slice
+from app.cache.transit import Skippable
 from app.content.byte_range import ByteRange
-from app.content.source import Content, Demand
+from app.content.location import FileAtUrl
+from app.content.source import Content, Demand, Stat
 from app.download.cursors import Cursor
 from app.download.digest_verification import DigestVerifier
 from app.download.downloader import Downloader
@@ -57,6 +60,7 @@ class _Read:
             fetched again and has different bytes.
         is_prefetched: whether the prefetcher fetches the rest of the content.
         is_random: whether this is a small random read, which need not wait for a whole chunk (`random_reads`).
+        is_whole: whether the client reads from the first byte to the last.
         checks_stop: the chunks before this index were already given to `ChecksAhead`, which verifies their checksums
             before the client needs them.
     """
@@ -65,6 +69,7 @@ class _Read:
     disagreements: int
     is_prefetched: bool
     is_random: bool
+    is_whole: bool
     checks_stop: int = 0
 
 
@@ -202,6 +207,7 @@ class Reading:
             disagreements=entry.disagreements,
             is_prefetched=reader.prefetcher.read(self.content, entry, first, whole=whole, streak=streak),
             is_random=not streak and not is_left and held_back is None,
+            is_whole=len(wanted) == entry.meta.size,
         )
 
     async def _advance(self, read: _Read, cursor: Cursor, index: int) -> None:
@@ -209,8 +215,30 @@ class Reading:
         downloader = self._reader.downloader
         done = index if read.held_back is None else await self._reader.verifier.keep_up(self.content, self.entry, index)
         downloader.cursors.release(cursor, done)
-        self._reader.note_progress(self.entry)
+        skippable = Skippable(done, partial(self._reader.refetch, self.entry)) if self._may_skip(read) else None
+        self._reader.note_progress(self.entry, skippable)
         downloader.look_ahead(cursor, index, is_prefetched=read.is_prefetched)
+
+    def _may_skip(self, read: _Read) -> bool:
+        """Return whether the chunks that this client has passed may stay unwritten, and be fetched again later.
+
+        All of these conditions must hold:
+
+        - The client reads all of a file that has a digest and fits into the cache. It is not background work, whose
+          purpose is the cached copy.
+        - The URL has no signature, which could expire while prefetching waits for the client.
+        - No other client or node needs the chunks now.
+        - The second download is free: a peer in this zone has the whole file, and there is no download limit.
+        """
+        content = self.content
+        downloader = self._reader.downloader
+        context = downloader.context
+        is_file = isinstance(content.location, FileAtUrl) and content.digest is not None and not content.may_expire
+        if not (is_file and read.is_whole and read.is_prefetched) or content.is_background:
+            return False
+        if len(downloader.cursors.of(self.entry)) > 1 or context.limits.download.rate is not None:
+            return False
+        return context.selector.is_whole_nearby(content) and not context.selector.others(content)
 
     async def _check(self, read: _Read, index: int) -> bool:
         """Return whether chunk `index` is cached and correct. See `ChunkCache.check`."""
@@ -353,10 +381,27 @@ class Reader:
             asyncio.get_running_loop().call_later(SAVE_SECONDS, _save_trace, self.cache, weakref.ref(entry))
         return streak
 
-    def note_progress(self, entry: Entry) -> None:
+    def note_progress(self, entry: Entry, skippable: Skippable | None = None) -> None:
         """Record that a client has advanced or left, so that memory is freed and more chunks can be prefetched."""
-        self.cache.transit.note_progress(entry)
+        self.cache.transit.note_progress(entry, skippable)
         self.prefetcher.note_progress(entry)
+
+    async def refetch(self, entry: Entry, chunks: range) -> None:
+        """Fetch missing `chunks` with one request to a peer, as background work. Upstream is never asked.
+
+        Nothing is fetched if the entry no longer fits into the cache. The caller must look which chunks have arrived.
+        """
+        meta = entry.meta
+        content = Content(meta.key, meta.digest, meta.size, Stat(meta.size, None), location=None, is_background=True)
+        if not self.downloader.cursors.fits(entry):
+            return
+        entry.readers += 1  # A fetch without a reader is soon ended.
+        try:
+            with suppress(OSError):
+                fill = self.downloader.join(content, entry, chunks.start, Demand(awaited=True, until=chunks.stop))
+                await self.downloader.fetch_ended(fill)
+        finally:
+            entry.readers -= 1
 
     def end_reading(self, entry: Entry) -> None:
         """Record that a client has stopped reading the entry.

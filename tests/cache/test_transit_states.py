@@ -9,16 +9,18 @@ from app.cache.transit.states import (
     CALM_SECONDS,
     LISTING_SECONDS_MAX,
     READING_STALL_SECONDS,
+    REFETCH_SECONDS,
     STALL_SECONDS,
     LayerState,
     Situation,
     StoreAttempt,
     TransitStep,
+    WriteBehind,
     next_step,
 )
 
 FLAGS = [field.name for field in fields(Situation) if field.type is bool]
-COPIES = {TransitStep.COPY_WINDOW, TransitStep.COPY_SLOWLY, TransitStep.COPY_KEPT}
+COPIES = {TransitStep.COPY_WINDOW, TransitStep.COPY_SLOWLY, TransitStep.COPY_KEPT, TransitStep.REFETCH}
 
 
 @pytest.mark.parametrize(
@@ -51,6 +53,27 @@ def test_state_of_a_deleted_file(any_pulled_at: float, now: float, state: LayerS
     assert attempt.state(now, any_pulled_at=any_pulled_at, has_readers=True) is state
 
 
+@pytest.mark.parametrize(
+    ("known", "has_readers", "any_pulled_at", "now", "state"),
+    [
+        ({"may_skip": True}, True, 0, 0, LayerState.WRITING),
+        ({"may_skip": True, "has_disk_lagged": True}, True, 0, 0, LayerState.PULLING),
+        ({"may_skip": True, "has_disk_lagged": True}, True, 0, READING_STALL_SECONDS, LayerState.RESTING),
+        ({"has_disk_lagged": True}, True, 0, 0, LayerState.RESTING),
+        ({}, True, 0, LISTING_SECONDS_MAX, LayerState.RESTING),
+        ({}, False, 1, CALM_SECONDS, LayerState.RESTING),
+        ({}, False, 0, CALM_SECONDS, LayerState.ABANDONED),
+        ({}, False, LISTING_SECONDS_MAX, LISTING_SECONDS_MAX, LayerState.ABANDONED),
+        ({"failed_at": 1}, False, 0, REFETCH_SECONDS, LayerState.RESTING),
+    ],
+)
+def test_state_of_a_file_that_is_written_behind(
+    known: dict[str, float], has_readers: bool, any_pulled_at: float, now: float, state: LayerState
+) -> None:
+    behind = WriteBehind(read_at=0, **known)
+    assert behind.state(now, any_pulled_at=any_pulled_at, has_readers=has_readers) is state
+
+
 def steps_if(*states: LayerState, **known: bool) -> set[TransitStep]:
     """The next steps of all situations with these values, in these states or else in any."""
     unknown = [name for name in FLAGS if name not in known]
@@ -73,6 +96,11 @@ def test_transit_does_not_end_while_its_bytes_are_needed() -> None:
     assert TransitStep.END not in steps_if(holds_bytes=True, is_removed=False) | steps_if(
         holds_bytes=True, is_in_use=True
     )
+
+
+def test_skipped_chunks_are_not_forgotten_and_wait_for_their_turn() -> None:
+    assert TransitStep.END not in steps_if(has_skipped=True, is_kept=False, is_removed=False)
+    assert TransitStep.REFETCH not in steps_if(has_turn=False) | steps_if(has_skipped=False)
 
 
 def test_kept_content_waits_only_after_a_refusal() -> None:

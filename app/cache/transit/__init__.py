@@ -45,6 +45,24 @@ files.
 On disk, a chunk outside the data file is recorded as evicted. After a restart it is missing, unless containerd resumes
 its pull. peerd opens containerd's file read-only.
 
+Files that are written behind their clients
+-------------------------------------------
+
+A pod that loads a model from a peer should not wait for the cache's disk, nor share that disk with the cache's copy. So
+a file is in transit too while `app.download.reader` says that its chunks are `Skippable`:
+
+- The chunks go to the data file as usual, which is synced twice per second. On a fast disk, nothing else happens.
+- Once a sync takes too long, new chunks are fetched into the window. A chunk is *skipped*, which means dropped without
+  being written, when the client and the hash of the file's digest have passed it. Its checksum stays known. Prefetching
+  pauses while the window is half full.
+- If the client leaves or reads nothing for 30 s, or the chunks are no longer skippable, the chunks in the window are
+  written to the data file, and so are new chunks.
+- When the node is calm and no such file is being read, the skipped chunks are fetched again, from peers only. This
+  happens slowly, one file at a time, and at the latest ten minutes after the file's last read.
+
+Until then, skipped chunks are missing like evicted chunks: they are not advertised, and a client that needs them
+fetches them. They stay missing after a restart, and if no peer sends them for ten minutes.
+
 The modules
 -----------
 
@@ -55,6 +73,7 @@ The modules
     `files`    blocking work on the files
 """
 
+from app.cache.transit.layer import Skippable
 from app.cache.transit.layers import Transit
 
-__all__ = ["Transit"]
+__all__ = ["Skippable", "Transit"]

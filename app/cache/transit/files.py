@@ -1,4 +1,4 @@
-"""Blocking operations on the files of a layer that containerd is pulling. Call them in a thread.
+"""Blocking operations on the files of a layer in transit. Call them in a thread.
 
 They take file objects instead of descriptors, so that the descriptors stay valid while a thread uses them.
 """
@@ -25,6 +25,16 @@ def is_other_disk_short(file: OpenFile, data: OpenFile, cache_reserve: Reserve) 
         return False
     disk = disk_of(file.fileno())
     return disk.free < min_free_for_containerd(disk, cache_reserve)
+
+
+def sync(targets: Sequence[OpenFile]) -> None:
+    """Wait until the disk has stored all that was written to `targets`.
+
+    Errors are ignored, because a chunk that the disk has lost fails its next check.
+    """
+    for target in targets:
+        with suppress(OSError):
+            os.fdatasync(target.fileno())
 
 
 def copy(sources: Sequence[tuple[Storage, ByteRange]], target: OpenFile, *, waits_for_disk: bool) -> None:

@@ -1,6 +1,6 @@
-"""Manages all layers that containerd is pulling.
+"""Manages all layers that containerd is pulling, and all files that are written behind their clients.
 
-Each layer has a task, which follows containerd's file and moves the chunks as the package's docstring describes.
+Each has a task, which follows containerd's file or the disk, and moves the chunks as the package's docstring describes.
 """
 
 import asyncio
@@ -8,10 +8,10 @@ import logging
 import math
 import os
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable
 from contextlib import ExitStack, suppress
 from functools import partial
-from itertools import accumulate, filterfalse, islice
+from itertools import accumulate, filterfalse, islice, takewhile
 from typing import Protocol
 from weakref import WeakSet
 
@@ -20,8 +20,16 @@ from app.cache.evictor import EVICT_AHEAD, Evictor
 from app.cache.memory_chunk import MemoryChunk
 from app.cache.open_file import OpenFile, Storage
 from app.cache.transit import files
-from app.cache.transit.layer import STEP_CHUNKS, TransitLayer, WriteFailure
-from app.cache.transit.states import STALL_SECONDS, LayerState, Situation, StoreAttempt, TransitStep, next_step
+from app.cache.transit.layer import STEP_CHUNKS, Skippable, TransitLayer, WriteFailure
+from app.cache.transit.states import (
+    STALL_SECONDS,
+    LayerState,
+    Situation,
+    StoreAttempt,
+    TransitStep,
+    WriteBehind,
+    next_step,
+)
 from app.cache.transit.window import window_bytes
 from app.cache.usage import Usage
 from app.concurrency.tasks import Tasks
@@ -55,6 +63,18 @@ FULL_SHARE = 0.85
 
 The buffer holds fetched chunks in memory until containerd has stored them. The rest of the buffer leaves room for one
 more range request, because chunks that do not fit would be written to disk twice.
+"""
+
+FILES_SHARE = 0.5
+"""The share of the window at which the prefetching of files pauses, while their chunks are skipped.
+
+The rest is for the range requests that their clients start, and for containerd's layers.
+"""
+
+LAG_SECONDS = 1.0
+"""The disk lags if it needs longer than this to store the chunks of files that arrived during one round of their tasks.
+
+The duration of the writes themselves would show that only after the unwritten chunks had filled the page cache.
 """
 
 
@@ -99,6 +119,8 @@ class Transit:
         self._window: WeakSet[MemoryChunk] = WeakSet()  # A chunk counts until its last reader has finished.
         self._copying: TransitLayer | None = None
         self._pulled_at = -math.inf
+        self._file_read_at = -math.inf
+        self._syncing: asyncio.Task[None] | None = None
 
     def __len__(self) -> int:
         return len(self._layers)
@@ -124,19 +146,54 @@ class Transit:
             try:
                 if files.is_other_disk_short(file, entry.file(), self._cache.evictor.min_free):
                     return
-                layer = self._layers[entry] = TransitLayer(entry, file, now)
+                self._add(entry).follow(file, now)
             except OSError as error:
                 log.debug("%s is written to the cache while containerd pulls it: %s", entry.meta.key, error)
-            else:
-                self._tasks.create_task(self._manage_layer(layer), name=f"transit of {entry.meta.key}")
         # The response must not be read from a file that containerd has truncated, nor fetch what a resumed file has.
         self.note_progress(entry)
 
-    def note_progress(self, entry: Entry) -> None:
-        """Free the memory of the chunks that containerd has stored. Call this when a client has advanced."""
-        if (layer := self._layers.get(entry)) is not None:
+    def _add(self, entry: Entry) -> TransitLayer:
+        layer = self._layers[entry] = TransitLayer(entry, self._cache.clock())
+        self._tasks.create_task(self._manage_layer(layer), name=f"transit of {entry.meta.key}")
+        return layer
+
+    def note_progress(self, entry: Entry, skippable: Skippable | None = None) -> None:
+        """Free the memory of the chunks that containerd has stored, or that need not be written now.
+
+        Call this when a client has advanced or left. With `skippable`, the entry may be written behind that client,
+        until the next call without it.
+        """
+        if skippable is not None and entry not in self._layers and self.is_useful(entry):
+            with suppress(OSError):  # The fetches meet the same error, and report it.
+                self._add(entry).behind = WriteBehind(read_at=self._cache.clock())
+        if (layer := self._layers.get(entry)) is None:
+            return
+        if layer.behind is None:
             with suppress(OSError):  # The layer's task gets this error too, and handles it.
                 self._look(layer)
+        else:
+            self._skip_passed(layer, layer.behind, skippable)
+
+    def _skip_passed(self, layer: TransitLayer, behind: WriteBehind, skippable: Skippable | None) -> None:
+        """Drop the chunks in the window that the file's client has passed, if the disk lags.
+
+        A complete entry drops nothing, because peers and finished pre-pulls rely on it.
+        """
+        entry = layer.entry
+        behind.read_at = self._file_read_at = self._cache.clock()
+        behind.may_skip = skippable is not None and not entry.whole
+        if skippable is None or not self._is_pulled(layer):
+            return
+        layer.refetch = skippable.fetch
+        for index in [index for index in entry.elsewhere if index < skippable.stop]:
+            if entry.has(index) and not entry.is_pinned(index):
+                self._drop(layer, [index])
+                entry.skipped_bytes += len(entry.span(index))
+                behind.skipped |= 1 << index
+
+    def skipped(self, entry: Entry) -> int:
+        """Return the bit set of the entry's chunks that were left unwritten, and that will be fetched again later."""
+        return 0 if (layer := self._layers.get(entry)) is None else layer.skipped
 
     def note_pulls(self, pulls: Iterable[Iterable[Entry]]) -> None:
         """Record which pulls are downloading or unpacking now. Each item of `pulls` has the entries of one pull.
@@ -150,7 +207,9 @@ class Transit:
                     layer.attempt.pulled_at = self._pulled_at
 
     def place(self, entry: Entry, index: int) -> None:
-        """Make a new fetch write chunk `index` to memory instead of the data file, if containerd will soon store it.
+        """Make a new fetch write chunk `index` to memory instead of the data file, if it need not be written now.
+
+        That is so if containerd will soon store the chunk, or if the chunk will be skipped.
 
         Nothing is done if the memory for such chunks (`window_chunks`) is used up.
         """
@@ -167,7 +226,7 @@ class Transit:
 
         The result is false for kept content (listed in `peerd.keep`), which needs the cache's own copy.
         """
-        return (layer := self._layers.get(entry)) is not None and self._is_pulled(layer)
+        return (layer := self._layers.get(entry)) is not None and layer.behind is None and self._is_pulled(layer)
 
     def is_stored(self, entry: Entry) -> bool:
         """Return whether containerd's file has all of this layer, and has not been deleted.
@@ -179,10 +238,10 @@ class Transit:
         return layer is not None and layer.file is not None and layer.attempt.stored == entry.meta.chunks
 
     def is_ahead(self, entry: Entry, planned: Callable[[Entry], int]) -> bool:
-        """Return whether prefetching of a layer that containerd is pulling should pause.
+        """Return whether prefetching of an entry should pause, because its chunks go to the window.
 
-        It pauses if containerd is slower than the network, and the memory for chunks that containerd has not stored yet
-        is nearly full.
+        A layer pauses if containerd is slower than the network, and the window is nearly full. A file pauses at
+        `FILES_SHARE` of the window.
 
         `planned` returns the bit set of an entry's chunks that range fetches are going to deliver.
         """
@@ -190,10 +249,10 @@ class Transit:
         if layer is None or not self._is_pulled(layer):
             return False
         next_chunks = range(layer.attempt.stored, min(layer.attempt.stored + STEP_CHUNKS, entry.meta.chunks))
-        if not all(map(entry.has, next_chunks)):  # containerd waits for the network.
+        if layer.behind is None and not all(map(entry.has, next_chunks)):  # containerd waits for the network.
             return False
-        coming = sum(planned(one).bit_count() for one in self._layers)
-        return len(self._window) + coming >= FULL_SHARE * self.window_chunks
+        coming = sum(planned(one.entry).bit_count() for one in self._layers.values() if self._is_pulled(one))
+        return len(self._window) + coming >= (FULL_SHARE if layer.behind is None else FILES_SHARE) * self.window_chunks
 
     async def wait_if_kept(self, entry: Entry) -> None:
         """If the entry is kept content, wait until all its cached chunks are in its own data file.
@@ -216,6 +275,9 @@ class Transit:
 
     def _state(self, layer: TransitLayer) -> LayerState:
         has_readers = bool(layer.entry.readers)
+        if layer.behind is not None:
+            active_at = max(self._pulled_at, self._file_read_at)
+            return layer.behind.state(self._cache.clock(), any_pulled_at=active_at, has_readers=has_readers)
         return layer.attempt.state(self._cache.clock(), any_pulled_at=self._pulled_at, has_readers=has_readers)
 
     # The task of a layer
@@ -251,9 +313,10 @@ class Transit:
             is_kept=self._is_kept(layer),
             is_removed=entry.folder is None,
             is_in_use=entry.is_in_use,
-            may_resume=layer.file is not None and bool(entry.readers),
+            may_resume=(layer.file is not None or layer.behind is not None) and bool(entry.readers),
             holds_bytes=bool(entry.elsewhere),
             has_chunks_in_window=bool(layer.chunks_in_window()),
+            has_skipped=bool(layer.skipped),
             has_turn=self._copying is layer,
             was_refused=layer.refusal is not None and self._cache.clock() < layer.refusal.retry_at,
         )
@@ -261,10 +324,14 @@ class Transit:
     async def _take(self, step: TransitStep, layer: TransitLayer) -> bool:
         """Take a step. Returns whether the next one should follow without a pause."""
         match step:
+            case TransitStep.TIME_DISK:
+                return await self._time_disk(layer)
+            case TransitStep.REFETCH:
+                return await _slowly(self._refetch(layer))
             case TransitStep.COPY_WINDOW:
                 return await self._copy(layer, layer.chunks_in_window())
             case TransitStep.COPY_SLOWLY:
-                return await self._copy_slowly(layer)
+                return await _slowly(self._copy(layer, layer.entry.elsewhere, waits_for_disk=True))
             case TransitStep.COPY_KEPT:
                 return await self._copy_kept(layer)
             case TransitStep.WAIT | TransitStep.END:
@@ -324,17 +391,40 @@ class Transit:
                     self._cache.make_room(0)
                 entry.distrust(index, index + 1)
 
-    async def _copy_slowly(self, layer: TransitLayer) -> bool:
-        """Copy a few chunks to the data file, sync it, and pause. Returns whether there were any chunks to copy.
+    async def _time_disk(self, layer: TransitLayer) -> bool:
+        """Wait for one round and for a sync of the files, and record if the disk lags. Returns True.
 
-        The pause is as long as the copy took, up to `STALL_SECONDS`, to leave half of the disk's time to other
-        programs. Without the sync, unwritten data would pile up, and other programs' writes would have to wait behind
-        it.
+        All files share one sync, because they share the disk, and so that they occupy only one thread.
         """
-        began = time.monotonic()
-        has_copied = await self._copy(layer, layer.entry.elsewhere, waits_for_disk=True)
-        await asyncio.sleep(min(time.monotonic() - began, STALL_SECONDS))
-        return has_copied
+        if self._syncing is None or self._syncing.done():
+            self._syncing = self._tasks.create_task(self._sync_files(), name="speed of the cache's disk")
+        _, unfinished = await asyncio.wait([self._syncing], timeout=LOOK_SECONDS + LAG_SECONDS)
+        if unfinished and layer.behind is not None:
+            log.info("the cache's disk is slower than the download of %s", layer.entry.meta.key)
+            layer.behind.has_disk_lagged = True
+        return True
+
+    async def _sync_files(self) -> None:
+        await asyncio.sleep(LOOK_SECONDS)
+        written = [layer.data for layer in self._layers.values() if self._state(layer) is LayerState.WRITING]
+        await self._threads.disk(files.sync, written)
+
+    async def _refetch(self, layer: TransitLayer) -> bool:
+        """Fetch the next skipped chunks from peers, and sync the data file. Returns whether a chunk has arrived."""
+        behind = layer.behind
+        skipped = layer.skipped
+        if behind is None or layer.refetch is None:
+            return False
+        first = (skipped & -skipped).bit_length() - 1
+        chunks = list(takewhile(lambda index: skipped >> index & 1, range(first, first + STEP_CHUNKS)))
+        await layer.refetch(range(first, first + len(chunks)))
+        if not layer.entry.has(first):
+            behind.note_failure(self._cache.clock())
+            return False
+        behind.failures = 0
+        behind.skipped &= ~layer.entry.bits  # A chunk that is evicted from now on must not be fetched once more.
+        await self._threads.disk(files.sync, [layer.data])
+        return True
 
     def _drop_broken_off(self, layer: TransitLayer) -> None:
         """Drop the layer's partly fetched chunks from memory, if containerd has stopped pulling the layer.
@@ -347,10 +437,13 @@ class Transit:
             self._drop(layer, [index for index in begun if not entry.is_pinned(index)])
 
     def _review_turn(self, layer: TransitLayer) -> None:
-        """Decide whether this layer may copy containerd's file now. Only one layer at a time may do so."""
+        """Decide whether the cache may make its own copy of this layer now. It makes only one copy at a time.
+
+        The skipped chunks of a file need no further room: they evict what they would have evicted at their first fetch.
+        """
         if self._copying in (None, layer):
             is_due = layer.entry.folder is not None and self._state(layer) is LayerState.ABANDONED
-            self._copying = layer if is_due and self._has_room_for_copy(layer) else None
+            self._copying = layer if is_due and (layer.skipped or self._has_room_for_copy(layer)) else None
 
     def _has_room_for_copy(self, layer: TransitLayer) -> bool:
         """Return whether evicting only old content would make enough room to copy the rest of the layer to the cache.
@@ -450,3 +543,15 @@ class Transit:
     def _drop(self, layer: TransitLayer, chunks: Iterable[int]) -> None:
         for index in chunks:
             self._cache.drop(layer.entry, range(index, index + 1))
+
+
+async def _slowly(step: Awaitable[bool]) -> bool:
+    """Take a step that writes a few chunks and syncs them, then pause, and return the step's result.
+
+    The pause is as long as the step took, up to `STALL_SECONDS`, to leave half of the disk's time to other programs.
+    Without the sync, unwritten data would pile up, and other programs' writes would have to wait behind it.
+    """
+    began = time.monotonic()
+    has_more = await step
+    await asyncio.sleep(min(time.monotonic() - began, STALL_SECONDS))
+    return has_more

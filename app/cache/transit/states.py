@@ -1,4 +1,4 @@
-"""The states of a layer that containerd is pulling, and the choice of the next step in each state.
+"""The states of a layer or file in transit, and the choice of the next step in each state.
 
 The module does no I/O. Times are in seconds, by the cache's clock.
 """
@@ -30,9 +30,19 @@ shares it. The limit is for images that are never shared, and for nodes where ot
 only if the cache has room.
 """
 
+REFETCH_SECONDS, REFETCH_FAILURES_MAX = 60.0, 10
+"""If no peer sends a skipped chunk, the fetch is repeated after REFETCH_SECONDS, because the peer may be restarting.
+After REFETCH_FAILURES_MAX failures in a row, the skipped chunks stay missing until a client needs them."""
+
 
 class LayerState(Enum):
-    """What containerd does with the layer. A repeated pull leads from any state back to PULLING."""
+    """What containerd does with the layer. A repeated pull leads from any state back to PULLING.
+
+    `WriteBehind.state` says what the states mean for a file that is written behind its client.
+    """
+
+    WRITING = auto()
+    """The chunks of such a file go to the data file, for as long as the disk keeps up."""
 
     PULLING = auto()
     """containerd is writing its file."""
@@ -77,8 +87,54 @@ class StoreAttempt:
         return LayerState.RESTING if has_stalled or self.stored == self.chunks else LayerState.PULLING
 
 
+@dataclass(slots=True, kw_only=True)
+class WriteBehind:
+    """The progress of a file whose chunks may be *skipped*: sent to a client without being written, and fetched again.
+
+    Attributes:
+        read_at: when a client of the file last advanced or left.
+        may_skip: whether that client may get chunks that are not written.
+        has_disk_lagged: whether the disk has proved slower than the download.
+        skipped: the bit set of the chunks that were skipped, and are still to be fetched again.
+        failures: how many of those fetches have failed in a row.
+        failed_at: when the latest of them failed.
+    """
+
+    read_at: float
+    may_skip: bool = False
+    has_disk_lagged: bool = False
+    skipped: int = 0
+    failures: int = 0
+    failed_at: float = -math.inf
+
+    def state(self, now: float, *, any_pulled_at: float, has_readers: bool) -> LayerState:
+        """Return the state of the file at `now`. `any_pulled_at` is when any download on the node was last active.
+
+        The file is PULLING while its chunks are skipped, and ABANDONED once they should be fetched again.
+        """
+        if self.may_skip and now - self.read_at < READING_STALL_SECONDS:
+            return LayerState.PULLING if self.has_disk_lagged else LayerState.WRITING
+        if has_readers or now - self.failed_at < REFETCH_SECONDS:
+            return LayerState.RESTING
+        is_calm = now - max(self.read_at, any_pulled_at) >= CALM_SECONDS
+        return LayerState.ABANDONED if is_calm or now - self.read_at >= LISTING_SECONDS_MAX else LayerState.RESTING
+
+    def note_failure(self, now: float) -> None:
+        """Record that skipped chunks could not be fetched again, and give all of them up after too many failures."""
+        self.failed_at = now
+        self.failures += 1
+        if self.failures >= REFETCH_FAILURES_MAX:
+            self.skipped = 0
+
+
 class TransitStep(Enum):
     """What a layer's task does next."""
+
+    TIME_DISK = auto()
+    """Find out whether the disk keeps up with the download of a file."""
+
+    REFETCH = auto()
+    """Fetch skipped chunks of a file from peers into the data file, with pauses."""
 
     COPY_WINDOW = auto()
     """Move chunks that are only in memory to the data file."""
@@ -102,12 +158,13 @@ class Situation:
         is_removed: whether the layer's cache entry was replaced by containerd's blob, deleted, or handed over to the
             next peerd process.
         is_in_use: whether a client reads the entry, or a chunk is being fetched or sent.
-        may_resume: whether containerd's file exists, and a client, which may be containerd, still reads the entry.
+        may_resume: whether a client still reads the entry, and containerd has not deleted its file.
         holds_bytes: whether a chunk is outside the data file.
         has_chunks_in_window: whether a complete chunk is only in the window, the memory for chunks that containerd has
             not stored yet.
-        has_turn: whether this layer may be copied from containerd's file now. Layers are copied one at a time, and only
-            if they are ABANDONED and the cache has room.
+        has_skipped: whether chunks of a file were skipped, and are still to be fetched again.
+        has_turn: whether the cache may make its own copy now, from containerd's file or from peers. It makes one copy
+            at a time, and only of an entry that is ABANDONED and fits.
         was_refused: whether copying the layer to the data file has failed recently. Only set for kept content.
     """
 
@@ -118,6 +175,7 @@ class Situation:
     may_resume: bool
     holds_bytes: bool
     has_chunks_in_window: bool
+    has_skipped: bool
     has_turn: bool
     was_refused: bool
 
@@ -132,7 +190,9 @@ def next_step(layer: Situation) -> TransitStep:
         return TransitStep.WAIT
     if layer.has_chunks_in_window:
         return TransitStep.COPY_WINDOW
-    return TransitStep.COPY_SLOWLY if layer.has_turn else TransitStep.WAIT
+    if layer.has_turn:
+        return TransitStep.REFETCH if layer.has_skipped else TransitStep.COPY_SLOWLY
+    return TransitStep.TIME_DISK if layer.state is LayerState.WRITING else TransitStep.WAIT
 
 
 def _is_over(layer: Situation) -> bool:
@@ -140,4 +200,4 @@ def _is_over(layer: Situation) -> bool:
         return not layer.is_in_use
     if layer.holds_bytes:
         return False
-    return layer.is_kept or not (layer.state is LayerState.PULLING or layer.may_resume)
+    return layer.is_kept or not (layer.state is LayerState.PULLING or layer.may_resume or layer.has_skipped)

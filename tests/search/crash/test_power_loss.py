@@ -22,7 +22,7 @@ from app.cache.hashing import checksum_of
 from app.cache.layout import Meta
 from app.cache.open_file import OpenFile
 from app.cache.small_content import store
-from app.cache.transit import layers, states
+from app.cache.transit import Skippable, layers, states
 from app.concurrency.threads import Threads
 from app.content.digest import Digest
 from app.content.key import ContentKey
@@ -164,6 +164,34 @@ class PowerLoss(RuleBasedStateMachine):
             ingest.unlink()
             await until(lambda: (layer := transit._layers.get(entry)) is None or layer.file is None)
             self.clock.now += states.CALM_SECONDS  # The copying goes on during the next steps.
+            await asyncio.sleep(2 * layers.LOOK_SECONDS)
+
+    @rule(text=TEXTS, passed=INDEXES, is_refetched=st.booleans())
+    def load_on_a_slow_disk(self, text: str, passed: int, is_refetched: bool) -> None:
+        """Most chunks arrive in the window, and the first ones are skipped. The cache may then fetch them again."""
+        self.create(text, digest=True)
+        for entry in filter(self.cache.transit.is_useful, self._entries(text)):
+            self.run(self._load(entry, passed, is_refetched))
+        self._forget_evicted()
+
+    async def _load(self, entry: Entry, passed: int, is_refetched: bool) -> None:
+        text, transit = entry.meta.source, self.cache.transit
+
+        async def fetch(chunks: range) -> None:
+            for index in filter(entry.is_writable, chunks):
+                transit.place(entry, index)
+                await self._write(entry, index, piece(text, index))
+
+        entry.readers += 1
+        transit.note_progress(entry, Skippable(0, fetch))
+        if (behind := transit._layers[entry].behind) is not None:
+            behind.has_disk_lagged = True
+        await fetch(range(entry.meta.chunks - 1))
+        transit.note_progress(entry, Skippable(passed, fetch))
+        entry.readers -= 1
+        transit.note_progress(entry)
+        if is_refetched:
+            self.clock.now += states.CALM_SECONDS  # The fetching goes on during the next steps.
             await asyncio.sleep(2 * layers.LOOK_SECONDS)
 
     @rule(chunks=st.integers(1, 24))
