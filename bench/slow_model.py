@@ -12,7 +12,8 @@ The pod is curl, which loads four files at once. It shares the disk with the nod
 stay in its page cache: real models are too large to remain unwritten.
 
 The node's memory limit is `--limit`. Links have no limit. Each case runs in turn without peerd, with it, and with the
-version of `--against`; the table has the medians. Rows with a `*` were disturbed (`slow_machines`).
+version of `--against`; the table has the medians. *Written in all* includes what the node caches after the pod has
+ended. Rows with a `*` were disturbed (`slow_machines`).
 
 Exits with 1 if a goal is missed, or if this machine cannot create the disk or the cgroup.
 """
@@ -33,11 +34,13 @@ from tests.containerd.fleet import Machine
 from tests.support import made
 from tests.support.hub import Hub
 from tests.support.memory_limit import memory_group
+from tests.support.waiting import wait_until
 
 MODEL = "org/model"
 MODEL_FILES = [f"model-{number}.safetensors" for number in range(4)]
 POD_MEMORY_SHARE, POD_MEMORY_MIN = 0.25, 64 * MIB
 TMPFS = Path("/dev/shm")
+CACHING_SECONDS_MAX = 1800.0
 
 ADDED_COPIES_MAX, READ_BACK_MAX, TRAFFIC_MAX = 1.05, 0.05, 1.1
 """Goals for a model's first pod, in its sizes: the node's writes, its reads, and both if the pod uses memory."""
@@ -123,7 +126,12 @@ def load_in_pod(load: Load, size: int, title: str, world: World, endpoint: str) 
         if not load.is_in_memory:
             pod.limit(max(POD_MEMORY_MIN, int(POD_MEMORY_SHARE * size)))
         curl = pod.launcher(disk.root.with_name("pod"), "curl")
-        return Row(title, world.measure(lambda machine: save_model(machine, endpoint, home, curl)))
+        return Row(title, world.measure(lambda machine: save_model(machine, endpoint, home, curl), wait_until_cached))
+
+
+def wait_until_cached(machine: Machine) -> None:
+    """Wait until the node has fetched the chunks again that it has passed on without writing them."""
+    wait_until(lambda: all(content["whole"] for content in machine.contents()), seconds=CACHING_SECONDS_MAX)
 
 
 def endpoint_of(machine: Machine) -> str:
