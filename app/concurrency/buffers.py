@@ -11,10 +11,7 @@ from collections import deque
 from contextlib import suppress
 
 BUFFER_BYTES = 1 << 20
-"""The size of each buffer: that of a chunk, by default.
-
-Pages that were never used take no memory.
-"""
+"""The size of each buffer: that of a chunk, by default."""
 
 SPARE_MAX = 6
 """How many unused buffers an idle node has. The pool may have one more for each buffer in use, because a pull takes
@@ -85,5 +82,6 @@ def _suits_pool(size: int) -> bool:
 
 
 def _allocate(size: int) -> mmap.mmap:
-    # Unlike memory from malloc(3), a mapping returns to the system when it is dropped.
-    return mmap.mmap(-1, size, flags=mmap.MAP_PRIVATE)
+    # Unlike memory from malloc(3), a mapping returns to the system when it is dropped. Getting all its pages at once
+    # costs much less than a page fault for each.
+    return mmap.mmap(-1, size, flags=mmap.MAP_PRIVATE | mmap.MAP_POPULATE)
