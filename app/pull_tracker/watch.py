@@ -26,7 +26,7 @@ from app.server.messages import BodyBrokenOff
 
 log = logging.getLogger("peerd.pull")
 
-SAMPLE_SECONDS = 0.1
+SAMPLE_SECONDS = 0.25
 CHECK_SECONDS = 1.0
 
 BEFORE_SECONDS = 900.0
