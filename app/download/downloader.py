@@ -422,13 +422,7 @@ class Downloader:
         if self.context.selector.others(content):
             until = min(until, range_sizes.shard_of(index, meta.size, meta.chunk_size).stop)
         elif not is_paced:
-            until = min(
-                until, index + range_sizes.length_if_alone(meta.size, meta.chunk_size, may_expire=content.may_expire)
-            )
-            if self._cache.transit.is_pulled(entry):
-                until = min(until, index + max(1, range_sizes.PULLED_RANGE_BYTES_MAX // meta.chunk_size))
-            elif not content.may_expire:
-                until = min(until, index + range_sizes.within_lead(self._cache.memory_chunks))
+            until = min(until, index + self._length_if_alone(content, entry))
         until = min(until, index + 1 + self.context.limits.overdraft() // meta.chunk_size, meta.chunks)
         taken = entry.bits | self.pending(entry)
         if taken >> (index + 1):
@@ -441,6 +435,16 @@ class Downloader:
             ):
                 return other
         return until
+
+    def _length_if_alone(self, content: Content, entry: Entry) -> int:
+        """Return the maximum number of chunks in a range fetch, if no other node fetches the blob."""
+        meta = entry.meta
+        length = range_sizes.length_if_alone(meta.size, meta.chunk_size, may_expire=content.may_expire)
+        if self.context.selector.is_whole_nearby(content):
+            length = max(length, range_sizes.NEARBY_CHUNKS)
+        if self._cache.transit.is_pulled(entry):
+            return min(length, max(1, range_sizes.PULLED_RANGE_BYTES_MAX // meta.chunk_size))
+        return length if content.may_expire else min(length, range_sizes.within_lead(self._cache.memory_chunks))
 
     def _is_refused(self, entry: Entry) -> bool:
         """Return whether the disk has recently refused a chunk of this entry."""

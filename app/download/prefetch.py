@@ -20,7 +20,8 @@ distance, the *lead*, of that client and of the file's running hash. The lead is
 - Other nodes fetch the file too, because they need chunks from all of it.
 - The URL's signature may expire while prefetching waits.
 - The client gets nothing until the whole file is verified.
-- The file is a layer that containerd pulls. `app.cache.transit` limits such a layer instead.
+- The file is a layer that containerd pulls. `app.cache.transit` limits such a layer instead. But if a peer in this zone
+  has all of it, a short lead is enough.
 
 Small random reads have priority on the link. After each of their cache misses, prefetching pauses (`PrefetchPause`),
 except for files that clients read whole or in sequence.
@@ -141,9 +142,9 @@ class _PrefetchPlan:
 
     @property
     def has_lead(self) -> bool:
-        """Whether prefetching may run only a limited number of chunks ahead of the client.
+        """Whether prefetching may run only so far ahead of the client that the chunks stay in the page cache.
 
-        Layers for containerd are limited by their write buffer instead (`app.cache.transit`).
+        Layers for containerd pass through their write buffer instead (`app.cache.transit`).
         """
         return self.whole and not (self.content.may_expire or self.content.is_for_containerd)
 
@@ -360,10 +361,15 @@ class Prefetcher:
         plan = self._plans[entry]
         chunks = entry.meta.chunks
         cursors = self._downloader.cursors.of(entry)
-        if not (plan.has_lead and cursors) or self._selector.others(plan.content):
+        if not cursors or self._selector.others(plan.content):
             return chunks
-        together = sum(other.meta.chunks for other, its_plan in self._plans.items() if plan.shares_lead_with(its_plan))
-        lead = range_sizes.lead(self._cache.memory_chunks, chunks / together)
+        if plan.has_lead:
+            sharing = (other for other, its_plan in self._plans.items() if plan.shares_lead_with(its_plan))
+            lead = range_sizes.lead(self._cache.memory_chunks, chunks / sum(other.meta.chunks for other in sharing))
+        elif self._cache.transit.is_pulled(entry) and self._selector.is_whole_nearby(plan.content):
+            lead = range_sizes.nearby_lead(self._fetch_seconds, entry.meta.chunk_size)
+        else:
+            return chunks
         return min(chunks, max(chunks if cursor.needs_all else cursor.done for cursor in cursors) + lead)
 
     def _unplanned(self, entry: Entry, stop: int) -> int:

@@ -25,6 +25,13 @@ PULLED_RANGE_BYTES_MAX = 16 << 20
 """The longest range request for a layer that containerd is pulling. Chunks wait in a memory buffer until containerd has
 stored them (`app.cache.transit`), and the ranges of all connections together should fit into that buffer."""
 
+NEARBY_CHUNKS = 8
+"""The minimum length of a range in chunks, if a peer in this zone has the whole blob and no other node fetches it.
+Unlike a registry, a peer does not limit each connection, so shorter ranges would only cost CPU time on both nodes."""
+
+STORED_BYTES_PER_S = 256 << 20
+"""A high estimate of how fast containerd stores one layer."""
+
 LEAD_SHARE, LEAD_CHUNKS_MIN = 0.25, 16
 """Limits for the chunks that are prefetched but not read yet. Together they may take `LEAD_SHARE * node memory`, but
 each file may always have LEAD_CHUNKS_MIN such chunks. With more, the kernel would drop some from the page cache,
@@ -74,6 +81,15 @@ def lead(memory_chunks: int, share: float) -> int:
     memory in proportion to their sizes, and `share` is this file's fraction, from 0 to 1.
     """
     return max(LEAD_CHUNKS_MIN, int(LEAD_SHARE * memory_chunks * share))
+
+
+def nearby_lead(fetch_seconds: float, chunk_size: int) -> int:
+    """Return how many chunks prefetching may be ahead of containerd, if a peer in this zone has the whole layer.
+
+    The lead lasts for as long as a range fetch takes, so that containerd need not wait. A longer lead would only fill
+    more memory, and new memory costs much CPU time.
+    """
+    return max(NEARBY_CHUNKS, int(fetch_seconds * STORED_BYTES_PER_S) // chunk_size)
 
 
 def within_lead(memory_chunks: int) -> int:

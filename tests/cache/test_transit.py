@@ -27,6 +27,8 @@ from app.cache.transit.window import WINDOW_BYTES_MAX, window_bytes
 from app.content.byte_range import ByteRange
 from app.content.digest import Digest
 from app.content.source import Content, Sink, SourceKind
+from app.download.range_sizes import NEARBY_CHUNKS
+from app.download.standalone_selector import StandaloneSelector
 from app.errors import DigestMismatch, NotCached
 from app.resolver.documents import bytes_of
 from app.settings.values import Reserve
@@ -167,11 +169,16 @@ async def test_layer_larger_than_the_window_is_served_but_not_written(tmp_path: 
         assert not layer.core.cache.transit._window
 
 
+@pytest.fixture
+def no_polls(quick_polls: None, monkeypatch: pytest.MonkeyPatch) -> None:
+    for timer in ("app.cache.transit.layers.LOOK_SECONDS", "app.download.prefetch.CHECK_SECONDS"):
+        monkeypatch.setattr(timer, 3600)
+
+
+@pytest.mark.usefixtures("no_polls")
 async def test_progress_of_containerd_drives_the_window_and_prefetching(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    for timer in ("app.cache.transit.layers.LOOK_SECONDS", "app.download.prefetch.CHECK_SECONDS"):
-        monkeypatch.setattr(timer, 3600)
     monkeypatch.setattr("app.download.range_sizes.PULLED_RANGE_BYTES_MAX", 4 * CHUNK)
     async with new_layer(tmp_path) as layer:
         transit = layer.core.cache.transit
@@ -186,6 +193,38 @@ async def test_progress_of_containerd_drives_the_window_and_prefetching(
                 assert len(transit._window) <= WINDOW_CHUNKS
                 file.write(part.read())
         assert (layer.path.read_bytes(), layer.written, layer.received) == (DATA, 0, len(DATA))
+
+
+class WithWholePeer(StandaloneSelector):
+    def is_whole_nearby(self, content: Content) -> bool:
+        return True
+
+
+@pytest.mark.usefixtures("no_polls")
+@pytest.mark.parametrize(
+    ("fetch_seconds", "ahead"), [(0.001, NEARBY_CHUNKS), (0.1, 3 * NEARBY_CHUNKS)], ids=["a fast peer", "a slow peer"]
+)
+async def test_layer_from_a_peer_is_fetched_only_as_far_ahead_as_a_fetch_takes(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, fetch_seconds: float, ahead: int
+) -> None:
+    def sends(behaviour: Behaviour, data: bytes, span: ByteRange, sink: Sink) -> None:
+        time.sleep(fetch_seconds)
+        good(behaviour, data, span, sink)
+
+    monkeypatch.setattr("app.download.range_sizes.STORED_BYTES_PER_S", 245 * CHUNK)
+    source = FakeSource(DATA, [Behaviour(sends)])
+    async with running_core(tmp_path / "cache", WithWholePeer([], source), chunk_size=CHUNK) as core:
+        content, entry = core.content(DATA, digest=Digest.of(DATA))
+        layer = Layer(core, replace(content, is_for_containerd=True), entry, tmp_path / "ingest")
+        with layer.path.open("ab", buffering=0) as file, core.reader.reading(layer.content, entry) as reading:
+            layer.begin()
+            async for part in reading.slices():
+                await asyncio.sleep(1)
+                if (stored := file.tell() // CHUNK) >= NEARBY_CHUNKS:  # The first fetch was not timed.
+                    assert min(CHUNKS, stored + ahead) <= entry.present < stored + ahead + NEARBY_CHUNKS
+                file.write(part.read())
+    assert layer.path.read_bytes() == DATA
+    assert {len(span) for _, span in source.fetched[:-1]} == {NEARBY_CHUNKS * CHUNK}
 
 
 async def test_layer_is_not_hashed_while_containerd_unpacks_it(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
