@@ -22,6 +22,7 @@ from urllib.parse import unquote
 from app import assembly
 from app.access.records.local import Denials, LocalRecords
 from app.cache.document_table import NameTable
+from app.cache.layout import write_whole
 from app.content.manifest_document import Platform
 from app.errors import SourceUnavailable, UpstreamDown
 from app.http1 import Headers
@@ -311,6 +312,11 @@ def _unless_full(write: Callable[..., Any]) -> Callable[..., Any]:
     return refusing
 
 
+def _save_kept_copies(file: Path, text: str) -> None:
+    write_whole(file, text)
+    PROCESS.get().machine.world.kept.note_copies()
+
+
 @contextmanager
 def small_tables() -> Iterator[None]:
     """Let a few steps displace as much from a node's tables as a year does."""
@@ -442,6 +448,7 @@ def replaced_surroundings() -> Iterator[None]:
         "app.prepare.unpacking.Snapshots": lambda *_: PROCESS.get().machine.containerd,
         "app.cache.layout.Layout.disk": lambda _layout: PROCESS.get().machine.measured_disk(),
         "app.content.manifest_document.Platform.here": lambda: Platform("linux", PROCESS.get().machine.architecture),
+        "app.keep.kept_copies.write_whole": _save_kept_copies,
         "app.pull_tracker.watch.read_cpu": lambda: None,
         "pathlib.Path.write_text": _unless_full(Path.write_text),
         "os.pwrite": _unless_full(os.pwrite),

@@ -55,6 +55,10 @@ class Kept:
         self.edits[old] = Edit(new, time.monotonic(), max(one.list_written_at for one in self._machines))
         self._without_heir.add(old)
 
+    def note_copies(self) -> None:
+        """A node has saved its kept copies. A new copy may give way again before the next check would see it."""
+        self._without_heir = {tag for tag in self._without_heir if not self.copies(self.edits[tag].new)}
+
     # Questions
 
     def agreed(self, tag: str) -> tuple[str | None, int | None] | None:
@@ -113,16 +117,13 @@ class Kept:
         self._unlisted_at |= dict.fromkeys(self._listed - listed, time.monotonic())
         self._listed = listed
         self._ever_listed |= {repository_of(tag) for _, tag in listed}
-        self._without_heir = set(filter(self._is_without_heir, self._without_heir))
+        self._without_heir = {tag for tag in self._without_heir if self.agreed(self.edits[tag].new)}
+        self.note_copies()
         for tag in sorted({tag for _, tag in (*listed, *self._unlisted_at)}):
             self._check_copies(tag)
         upstream = self._upstream
         self._was_upstream = set() if upstream.is_down else set(filter(upstream.current, upstream.tags))
         self._giving_way = set(filter(self.may_be_giving_way, {tag for _, tag in listed}))
-
-    def _is_without_heir(self, tag: str) -> bool:
-        new = self.edits[tag].new
-        return bool(self.agreed(new)) and not self.copies(new)
 
     def _check_copies(self, tag: str) -> None:
         recorded = self.copies(tag)
