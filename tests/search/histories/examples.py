@@ -268,6 +268,9 @@ EXAMPLES = {
     "edit-beside-an-empty-pool": _history(
         _listed(CLOSED, None, None), _listed(CLOSED_INDEX, "z", None), _step("edit", CLOSED, OTHER, then=6), pools="xy"
     ),
+    "replacement-gives-way-at-once": _history(
+        _listed(CLOSED, "x"), _step("delete", CLOSED, then=5), _step("edit", CLOSED, OTHER, then=5), PRESS, pools="xy"
+    ),
     "only-holder-lacks-a-chunk": _history(
         _listed(CLOSED, "x", None),
         _step("delete", CLOSED, then=2),
