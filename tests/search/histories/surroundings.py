@@ -20,12 +20,16 @@ from unittest.mock import patch
 from urllib.parse import unquote
 
 from app import assembly
+from app.access.records.access_list_files import now_ms
 from app.access.records.local import Denials, LocalRecords
+from app.access.rules.access_list import CLOCKS_AGREE_MS, AccessList
 from app.cache.document_table import NameTable
 from app.cache.layout import write_whole
 from app.content.manifest_document import Platform
 from app.errors import SourceUnavailable, UpstreamDown
 from app.http1 import Headers
+from app.peer_rpc.access_lists import _list_in
+from app.peer_rpc.documents import AccessLines
 from app.server.messages import SLICE, BodyBrokenOff
 from app.swarm.policy.delays import Delays
 from app.upstream.messages import Hop, UpstreamResponse
@@ -146,6 +150,14 @@ def _ask(connection: Any, *request: Any, silence_seconds: float, until: float) -
             return reply
 
     return _Response(blocking(exchange))
+
+
+def _receive_access_list(document: AccessLines) -> AccessList:
+    """All machines have the same clock, so a list that seems to be old was under way when they were suspended."""
+    theirs = _list_in(document)
+    if theirs.denied() and now_ms() - document.sent_at >= CLOCKS_AGREE_MS:
+        PROCESS.get().machine.world.ready.note_late_denial()
+    return theirs
 
 
 class Gossip:
@@ -437,6 +449,7 @@ def replaced_surroundings() -> Iterator[None]:
         "app.swarm.advertiser.key_hash": _noted_hash,
         "app.swarm.client.peer_client._connect": _connect,
         "app.swarm.client.peer_client.ask": _ask,
+        "app.peer_rpc.access_lists._list_in": _receive_access_list,
         "app.download.range_fetch._RangeTransfer._wait_for_turn": _take_turn,
         "app.upstream.source.RetryPolicy": partial(RetryPolicy, rng=assembly._RANDOM),
         "app.upstream.auth.providers.usable_providers": provider.configured,

@@ -69,6 +69,11 @@ class Ready:
         """With the digest in the entry, because an edit of that makes it another entry."""
         self._has_nodes_grant: dict[tuple[Machine, Version], bool] = {}
         """Whether a holder was accepted with the credential of the nodes, or could learn from one that was."""
+        self._late_denial_at: float | None = None
+
+    def note_late_denial(self) -> None:
+        """A denial has reached a node in a delayed message."""
+        self._late_denial_at = time.monotonic()
 
     def forget(self, machine: Machine) -> None:
         """A new machine has taken its name."""
@@ -315,6 +320,14 @@ class Ready:
                 or any(one.status == 404 for one in own),
             }
         )
+
+    def may_be_denied_again(self, user: str, repository: str) -> bool:
+        """Whether upstream had denied a user before a delayed message arrived, and has not accepted them since."""
+        if (at := self._late_denial_at) is None:
+            return False
+        answers = self._upstream.answers_to(user, repository)
+        was_denied = any(not one.is_allowed for one in answers if one.at < at)
+        return was_denied and not any(one.is_allowed for one in answers if one.at > at)
 
     def _limit_of_any(self, machine: Machine, users: list[str], version: Version) -> Limit | None:
         answers = [one for user in users for one in self._upstream.answers_to(user, version.repository)]
