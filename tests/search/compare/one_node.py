@@ -24,7 +24,8 @@ from tests.support.hosted import DOOR, GOSSIP_PORT, PEER_PORT, SERF_PORT
 from tests.support.nodes import end_node, is_ready
 from tests.support.program import Program
 
-_DISK_BYTES = 320 * CHUNK
+_DISK_BYTES, _AMPLE_DISK_BYTES = 320 * CHUNK, 2000 * CHUNK
+"""Of a disk that another program fills, and of one that has room for the largest cache."""
 _BEGUN_CHUNKS = 4
 """When the first client has read these, the second begins and the room shrinks."""
 _PAUSE_SECONDS, _LONG_PAUSE_SECONDS = 0.04, 0.4
@@ -41,7 +42,8 @@ def play(workload: Workload, program: Sequence[str]) -> tuple[Records, Records]:
         folder = Path(stack.enter_context(TemporaryDirectory(prefix="peerd-tests-")))
         host = stack.enter_context(network()).host(1)
         host.inside(_limit_socket_buffers)
-        disk = stack.enter_context(memory_disk(folder, _DISK_BYTES))
+        disk_bytes = _AMPLE_DISK_BYTES if workload.room == "ample" else _DISK_BYTES
+        disk = stack.enter_context(memory_disk(folder, disk_bytes))
         direct, store = (stack.enter_context(running_store(host, workload, contents)) for _ in range(2))
 
         def keep(*files: File | None) -> None:
