@@ -25,6 +25,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field
+from functools import partial
 from itertools import count, pairwise
 from pathlib import Path
 
@@ -50,8 +51,8 @@ NODES_IN_TURN = 3
 COPIES_MAX = 1.05
 REGISTRY_NAME = "registry.test"
 SAMPLE_SECONDS = 0.5
-BODY_SECONDS = 300.0
-"""containerd's `image_pull_progress_timeout`."""
+HEAD_SECONDS, BODY_SECONDS = 30.0, 300.0
+"""How long containerd 2.3 waits for a mirror's headers before it falls back, and its `image_pull_progress_timeout`."""
 PICTURE = Path(__file__).parent.parent / "docs" / "images" / "flash-crowd.svg"
 
 
@@ -278,10 +279,10 @@ def crowd(world: World, want: Want, nodes: Sequence[int], hosts: Mapping[str, Ho
     result, size = Crowd(), want.what.size
     known = {str(digest): data for digest, data in want.what.image.blobs.items()}
     node = DOOR if nodes else None
-    clients = {
-        name: Client(host, node, known=known, body_seconds=BODY_SECONDS, agent="containerd/2")
-        for name, host in hosts.items()
-    }
+    like_containerd = partial(
+        Client, head_seconds=HEAD_SECONDS, body_seconds=BODY_SECONDS, may_node_be_late=True, agent="containerd/2"
+    )
+    clients = {name: like_containerd(host, node, known=known) for name, host in hosts.items()}
 
     def run(names: Sequence[str]) -> None:
         for name in names:

@@ -98,6 +98,8 @@ class Client:
     head_seconds: float = SILENCE_SECONDS_MAX
     body_seconds: float = SILENCE_SECONDS_MAX
     """After what silence before the head, and within a body, the client fails."""
+    may_node_be_late: bool = False
+    """Whether the client falls back instead if the node's head is overdue, as containerd does since 2.3."""
     agent: str = "tests"
     """Its User-Agent. With containerd's, `--mirror-timeout` applies to it."""
 
@@ -192,7 +194,7 @@ class Client:
                     wire.allow_silence(self.head_seconds)
                     head = wire.begin(target, method=method, headers=headers)
                 except TimeoutError as error:
-                    if of_node:
+                    if of_node and not self.may_node_be_late:
                         raise ClientFailed(f"{target}: the node does not answer") from error
                     why = error
                 except (OSError, EOFError) as error:
