@@ -31,8 +31,9 @@ log = logging.getLogger(__name__)
 
 T = TypeVar("T")
 
-HANDSHAKE_SECONDS = 10.0
-"""The timeout of a TLS handshake. A peer needs only some milliseconds."""
+HANDSHAKE_SECONDS = 30.0
+"""The timeout of a TLS handshake. A peer usually needs some milliseconds, but nodes that are starved of CPU time need
+many seconds. If the listener hung up on them, they would count this node as failed, and repeat the handshake's work."""
 
 HANDSHAKES_MAX = 1024
 """The maximum number of TLS handshakes in progress; a further handshake aborts the oldest. Without a limit, any host

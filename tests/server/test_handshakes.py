@@ -10,12 +10,13 @@ import threading
 import pytest
 
 from app.server.for_peers import HANDSHAKE_SECONDS, HANDSHAKE_THREADS
+from app.swarm.policy import delays
 from tests.security.certificates import client_context
 from tests.server.responding import REQUEST, five_bytes
 from tests.server.serving import for_peers
 from tests.support.waiting import hold_until, until
 
-SECONDS_MAX = 20
+SECONDS_MAX = 2 * HANDSHAKE_SECONDS
 
 
 @pytest.fixture
@@ -55,6 +56,15 @@ HELLO = b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03"
 async def test_incomplete_handshake_times_out(connect, tls, sent):
     assert await response_to_plaintext(connect, sent) == b""
     assert await is_served(connect, tls.client)
+
+
+async def test_starved_peer_may_finish_its_handshake_late(connect, tls):
+    """The listener must not give up before the peer would."""
+    reader, writer = await connect()
+    await asyncio.sleep(delays.SECONDS_MAX)
+    await writer.start_tls(tls.client, server_hostname="")
+    writer.write(REQUEST)
+    assert (await reader.readuntil(b"bytes")).startswith(b"HTTP/1.1 200 ")
 
 
 async def test_too_many_handshakes_abort_the_oldest(connect, tls, monkeypatch):
