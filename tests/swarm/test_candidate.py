@@ -17,6 +17,7 @@ from app.observability.metrics import Metrics
 from app.swarm.client import ChunkRequest, MemberCandidate, Peers
 from app.swarm.client.peer_client import ProgressSink
 from app.swarm.policy import Bitfields, Delays, Ranking, Reply, ReplyKind
+from app.swarm.policy.delays import STARVED_SECONDS_MIN
 from app.swarm.policy.transfer_watch import SLOW_SECONDS_MIN
 from tests.swarm.members import BufferSink, Gossip, members
 
@@ -62,6 +63,12 @@ async def hangs(_lane: ProgressSink) -> None:
     await asyncio.sleep(30)
 
 
+async def slowly(progress_sink: ProgressSink) -> None:
+    for _ in range(16):
+        await asyncio.sleep(SLOW_SECONDS_MIN / 4)
+        await sends(SIZE // 16)(progress_sink)
+
+
 async def fails(_lane: ProgressSink) -> None:
     raise SourceUnavailable("refused")
 
@@ -80,14 +87,23 @@ async def test_a_slow_node_is_left_for_another(script: Script, span: ByteRange) 
 
 
 async def test_a_slow_node_may_finish_if_no_other_has_the_chunk() -> None:
-    async def slowly(progress_sink: ProgressSink) -> None:
-        for _ in range(16):
-            await asyncio.sleep(SLOW_SECONDS_MIN / 4)
-            await sends(SIZE // 16)(progress_sink)
-
     sink = BufferSink()
     await candidate_of(slowly, None).fetch(CHUNK, sink)
     assert len(sink.data) == SIZE
+
+
+async def test_a_starved_node_does_not_leave_a_slow_one() -> None:
+    candidate, sink = candidate_of(slowly), BufferSink()
+    candidate.peers.delays.starved(STARVED_SECONDS_MIN)
+    await candidate.fetch(CHUNK, sink)
+    assert len(sink.data) == SIZE
+
+
+async def test_a_starved_node_still_drops_a_stalled_one() -> None:
+    candidate = candidate_of(sends(1, hangs))
+    candidate.peers.delays.starved(STARVED_SECONDS_MIN)
+    with pytest.raises(SourceUnavailable, match="sent no data"):
+        await candidate.fetch(CHUNK, BufferSink())
 
 
 async def test_a_stalled_node_is_dropped_even_without_another() -> None:

@@ -157,6 +157,8 @@ class MemberCandidate(PeerCandidate):
                 self.peers.ranking.silent(self.request.member)
                 self.peers.bitfields.forget(self.request.content, self.name)
                 return True
+            case RequestState.SLOW if self.peers.delays.is_starved():
+                return False  # This node may be the slow one, and a switch would cost it more CPU time.
             case RequestState.SLOW:
                 # A peer that is still waiting for the chunk itself is not ranked as slow.
                 if not (hold_seconds and self._has_lacked_chunk()):
