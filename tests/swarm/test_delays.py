@@ -6,7 +6,7 @@ import pytest
 
 from app.swarm.client import peer_client
 from app.swarm.policy.deadline import RESPONSE_SECONDS
-from app.swarm.policy.delays import SAMPLE_SECONDS, SECONDS_MAX, STARVED_HALF_LIFE_SECONDS, Delays
+from app.swarm.policy.delays import SAMPLE_SECONDS, SECONDS_MAX, STARVED_HALF_LIFE_SECONDS, STARVED_SECONDS_MIN, Delays
 from app.swarm.policy.transfer_watch import CHECK_SECONDS, RequestState, TransferWatch
 from peerd_gossip import Member
 from tests.support.clock import Clock
@@ -53,6 +53,15 @@ def test_overload_is_observed(delays: list[float], is_overloaded: bool) -> None:
         recent.add(delay)
     assert recent.is_overloaded() is is_overloaded
     clock.now += SAMPLE_SECONDS
+    assert not recent.is_overloaded()
+
+
+def test_starvation_is_an_overload_before_any_response() -> None:
+    clock = Clock()
+    recent = Delays(clock)
+    recent.starved(STARVED_SECONDS_MIN)
+    assert recent.is_overloaded()
+    clock.now += STARVED_HALF_LIFE_SECONDS
     assert not recent.is_overloaded()
 
 

@@ -110,12 +110,13 @@ class Delays:
         return min(max(_limit(self._delays, now), by_pace, self._starved_seconds(now)), SECONDS_MAX)
 
     def is_overloaded(self) -> bool:
-        """Return whether the cluster is overloaded: a quarter of the recent responses took OVERLOAD_SECONDS or more.
+        """Return whether a quarter of the recent responses took OVERLOAD_SECONDS or more, or this node is starved.
 
         A client would then time out while this node sends just a few requests to peers, one after the other.
         """
         recent = _recent(self._delays, self._clock())
-        return len(recent) >= OVERLOAD_SAMPLES_MIN and _upper_quartile(recent) >= OVERLOAD_SECONDS
+        are_late = len(recent) >= OVERLOAD_SAMPLES_MIN and _upper_quartile(recent) >= OVERLOAD_SECONDS
+        return are_late or self.is_starved()
 
     def are_most_late(self) -> bool:
         """Return whether more than three quarters of the recent responses were late.
