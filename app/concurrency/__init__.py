@@ -1,1 +1,1 @@
-"""Helpers for concurrency: background tasks, thread pools, buffers, fair limits, shared requests, and CPU time."""
+"""Helpers for concurrency: tasks, thread pools, buffers, fair limits, shared requests, timeouts and CPU time."""

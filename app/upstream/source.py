@@ -20,6 +20,7 @@ from cachetools import FIFOCache
 
 from app.concurrency.reloading import Reloading
 from app.concurrency.tasks import Tasks
+from app.concurrency.timeouts import stepped_timeout
 from app.content.byte_range import ByteRange
 from app.content.digest import Digest
 from app.content.location import BlobInRegistry, FileAtUrl, Location, ManifestInRegistry, Requested
@@ -287,7 +288,7 @@ class UpstreamSource:
         """Send an anonymous HEAD, and return the response. If the request fails, return the host's state instead."""
         connected = asyncio.Event()
         try:
-            async with asyncio.timeout(seconds):
+            async with stepped_timeout(seconds):
                 return await self._client.send(
                     "HEAD", Hop(url), headers={}, body_bytes_max=0, on_connected=connected.set
                 )

@@ -9,6 +9,7 @@ import contextlib
 import socket
 import ssl
 import threading
+import time
 from collections.abc import AsyncIterator, Iterator, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field, replace
@@ -93,6 +94,20 @@ async def test_dns_may_take_longer_than_connecting(open_source, store: Upstream)
 
     source = await open_source(UpstreamConfig(allow=("*.test",)), resolve=slow, connect_timeout_seconds=0.2)
     await stat_and_fetch(source, f"http://store.test:{store.port}/x")
+
+
+async def test_starved_node_does_not_take_upstream_for_down(open_source, store: Upstream) -> None:
+    async def starve() -> None:
+        for _ in range(1000):
+            time.sleep(0.3)
+            await asyncio.sleep(0)
+
+    source = await open_source(UpstreamConfig(allow=("127.0.0.0/8",)), connect_timeout_seconds=0.2)
+    starving = asyncio.create_task(starve())
+    try:
+        assert (await source.stat(file(f"{store.url}/x"))).size == len(DATA)
+    finally:
+        starving.cancel()
 
 
 async def test_request_is_not_repeated_while_dns_is_silent(open_source) -> None:

@@ -15,6 +15,7 @@ from dataclasses import dataclass
 from aiohappyeyeballs import start_connection
 
 from app import linux
+from app.concurrency.timeouts import stepped_timeout
 from app.errors import UpstreamDown, UpstreamUnavailable, UpstreamUntrusted
 from app.http1 import HANG_UPS, Connection, NotHttp, TlsHangUp
 from app.upstream.messages import Hop
@@ -156,7 +157,7 @@ class Dialler:
 
     async def _encrypt(self, connection: Connection, context: ssl.SSLContext, host: str) -> None:
         connection.start_tls(context, host)
-        async with asyncio.timeout(self.connect_timeout_seconds):
+        async with stepped_timeout(self.connect_timeout_seconds):
             await connection.on_loop(connection.shake_hands)
 
     async def _connect(self, addresses: Sequence[Address], port: int) -> socket.socket:
@@ -167,7 +168,7 @@ class Dialler:
         families = {4: socket.AF_INET, 6: socket.AF_INET6}
         candidates = [(families[one.version], socket.SOCK_STREAM, 0, "", (str(one), port)) for one in addresses]
         try:
-            async with asyncio.timeout(self.connect_timeout_seconds):
+            async with stepped_timeout(self.connect_timeout_seconds):
                 connected = await start_connection(candidates, happy_eyeballs_delay=_NEXT_ADDRESS_SECONDS)
         except (OSError, RuntimeError) as error:  # uvloop raises both.
             if isinstance(error, TimeoutError) or getattr(error, "errno", None):
