@@ -6,6 +6,9 @@ containerd 2 pulls and unpacks four layers over links of 1 Gbit/s: on one node f
 from that peer. During its pull, a node has the cgroups that a kubelet sets up, and its other pods run a busy loop on
 each core. The registry and the sender are outside those cgroups. An idle node has the same cgroups, but no loops.
 
+The finding is about frequent waits, which one short pull does not show. So each node then pulls a second image, which
+is not timed.
+
 `--against` measures another version in turn with this one, with the same requests. Exits with 1 if a goal is missed, or
 if this machine cannot create the cgroups.
 """
@@ -88,15 +91,15 @@ def main() -> int:
     parser.add_argument("--against", type=program_of, help="a release, or the program of another version")
     arguments = parser.parse_args()
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # So that the cgroups are removed.
-    image = new_image([arguments.size * MIB // LAYERS] * LAYERS)
+    images = [new_image([arguments.size * MIB // LAYERS] * LAYERS, seed) for seed in ("first", "second")]
     ours: dict[Case, list[Round]] = {case: [] for case in CASES}
     other: dict[Case, list[Round]] = {case: [] for case in CASES if case.request and arguments.against}
     try:
         for _ in range(arguments.rounds):
             for case in CASES:
-                ours[case].append(measure(case, image, None))
+                ours[case].append(measure(case, images, None))
                 if case in other:
-                    other[case].append(measure(case, image, arguments.against))
+                    other[case].append(measure(case, images, arguments.against))
     except Missing as error:
         raise SystemExit(f"cannot measure on this machine: {error}") from error
     for case, rounds in other.items():
@@ -105,15 +108,16 @@ def main() -> int:
     return 0 if all(list(goals(ours))) else 1
 
 
-def measure(case: Case, image: OciImage, program: Path | None) -> Round:
-    """Pull on two new machines, one after the other."""
+def measure(case: Case, images: Sequence[OciImage], program: Path | None) -> Round:
+    """Pull each image on two new machines, one after the other. Only the pulls of the first image count."""
     mirror: Mirror = without_mirror if case.request is None else partial(with_peerd, program=program)
     with mirror(2, REGISTRY_PORT) as cluster:
         cluster.limit(LINK_MBIT_PER_S, LINK_MBIT_PER_S)
         pulls = [
             cluster.pull(image, [machine], in_cgroups(machine, case.request or 0, is_busy=case.is_busy))
+            for image in (images if cluster.fleet else images[:1])
             for machine in cluster.machines
-        ]
+        ][: len(PULLS)]
         findings = sum(1 for one in cluster.fleet.machines if has_finding(one.node)) if cluster.fleet else 0
     figures = "; ".join(f"{pull.seconds:.1f} s, {pull.copies:.2f} copies" for pull in pulls)
     print(f"{case.title}{', other version' if program else ''}: {figures}; {findings} findings", flush=True)

@@ -45,9 +45,9 @@ def main() -> int:
     return 0 if check("highest net ratio", multiple, at_most=MULTIPLE_MAX) else 1
 
 
-def new_image(layer_sizes: Sequence[int]) -> OciImage:
-    """Return an image whose layers have these numbers of random bytes."""
-    return image_of([random_layer(f"bench/{number}", size) for number, size in enumerate(layer_sizes)], label="bench")
+def new_image(layer_sizes: Sequence[int], seed: str = "bench") -> OciImage:
+    """Return an image whose layers have these numbers of random bytes. Images with the same seed share layers."""
+    return image_of([random_layer(f"{seed}/{number}", size) for number, size in enumerate(layer_sizes)], label=seed)
 
 
 def compare(fleet: Fleet, image: OciImage, link_mbit_per_s: int, rounds: int) -> float:

@@ -78,7 +78,7 @@ class Cluster:
 
         CPU time counts until the mirrors have finished with the image, so that no work is put off beyond it.
         """
-        name = self.registry.publish(image, "bench/app")
+        name = self.registry.publish(image, "bench/app", tag=image.target.hex)
         others = [machine for machine in self.machines if machine not in machines]
         os.sync()  # No pull includes the write-back of an earlier one.
         sent = self.registry.sent(image)
