@@ -18,8 +18,7 @@ WAITED_SHARE_MIN, WAITED_SECONDS_MIN = 0.25, 5.0
 many seconds. With less, more CPU time would hardly shorten the pulls."""
 
 ENOUGH_CORES = 0.5
-"""The CPU request of the chart's production values. A process that gets this much is never starved, so only a lower CPU
-limit can be the cause of the waits."""
+"""A process that gets this many cores is never starved, so only a lower CPU limit can be the cause of the waits."""
 
 
 class _EndedPull(NamedTuple):

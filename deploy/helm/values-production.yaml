@@ -30,7 +30,7 @@ peerd:
   # The memory request covers peerd and the layers that it holds in memory during a pull.
   resources:
     requests:
-      cpu: 500m
+      cpu: 750m
       memory: 512Mi
     limits:
       memory: 1Gi
