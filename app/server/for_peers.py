@@ -8,6 +8,7 @@ neither a task nor a thread. Nodes do not pipeline requests, and all responses h
 import asyncio
 import logging
 import math
+import select
 import socket
 import ssl
 from collections.abc import AsyncIterator, Awaitable, Callable
@@ -401,6 +402,9 @@ class _PeerConnection:
 def _send_file(wire: socket.socket, head: bytes, part: Slice) -> None:
     """Send the header bytes `head`, and then a slice of a file. This call blocks.
 
+    It returns only when the socket has room again, because the application then frees its upload slot. On a slow link,
+    a full socket takes long to drain, so more uploads than there are slots would share the link.
+
     Raises:
         OSError: the connection has failed or timed out.
         BodyBrokenOff: the file is unreadable or too short.
@@ -422,5 +426,13 @@ def _send_file(wire: socket.socket, head: bytes, part: Slice) -> None:
             wire.sendall(head + data if head else data)
             head = b""
             offset += len(data)
+        _wait_for_room(wire)
     finally:
         wire.setblocking(False)
+
+
+def _wait_for_room(wire: socket.socket) -> None:
+    writable = select.poll()
+    writable.register(wire, select.POLLOUT)
+    if not writable.poll(1000 * TAKE_SECONDS):
+        raise TimeoutError("the socket stays full")

@@ -22,8 +22,10 @@ from typing import Any, Self
 
 import pytest
 
+from app.cache.open_file import OpenFile, Slice
 from app.cli.authority import new_authority
 from app.concurrency.buffers import BUFFER_BYTES as PIECE_BYTES
+from app.content.source import SourceKind
 from app.response_outcome import ClientLeft
 from app.server import for_peers, limits
 from app.server.certificates import Certificates
@@ -294,6 +296,17 @@ async def test_stalled_nodes_do_not_delay_others(tls, file):
 
     async with listening(tls.own, sending(file)) as listener:
         await blocking(read_responses)
+
+
+def test_slice_is_not_finished_while_it_fills_the_socket(file, monkeypatch):
+    """Its upload slot would go to another peer. A Unix socket counts as full from a quarter of its buffer on."""
+    monkeypatch.setattr(for_peers, "TAKE_SECONDS", 0.01)
+    wire, peer = socket.socketpair()
+    with wire, peer:
+        wire.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 64 << 10)  # The kernel doubles this.
+        wire.setblocking(False)
+        with pytest.raises(TimeoutError, match="stays full"):
+            for_peers._send_file(wire, b"", Slice(OpenFile(os.dup(file)), 0, 48 << 10, SourceKind.CACHE))
 
 
 async def test_nothing_is_sent_after_a_slice_was_cancelled(tls, tmp_path):
