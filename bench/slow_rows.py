@@ -14,7 +14,7 @@ from tests.support.needs import Missing
 from tests.support.releases import program_of
 
 CHART_LIMIT_MIB = 1024
-COLUMNS = ("time", "written by then", "written in all", "read", "node's working set", "copies")
+COLUMNS = ("content", "time", "written by then", "written in all", "read", "node's working set")
 
 
 class Conditions(NamedTuple):
@@ -37,8 +37,8 @@ class Row(NamedTuple):
         """Return the row of the table."""
         seconds, *sizes, was_disturbed = self.result
         in_mib = (f"{count / MIB:,.0f} MiB" for count in sizes)
-        copies = "" if self.copies is None else f"{self.copies:.2f}"
-        return self.title + (" *" if was_disturbed else ""), f"{seconds:.1f} s", *in_mib, copies
+        copies = () if self.copies is None else (f"{self.copies:.2f}",)
+        return self.title + (" *" if was_disturbed else ""), f"{seconds:.1f} s", *in_mib, *copies
 
 
 Measure = Callable[[str, Conditions], tuple[Sequence[Row], Iterable[bool]]]
@@ -69,7 +69,8 @@ def run(description: str | None, cases: Collection[str], measure: Measure) -> in
             goals += new_goals
     except Missing as error:
         raise SystemExit(f"cannot measure on this machine: {error}") from error
-    print_table(("content", *COLUMNS), [row.cells() for row in rows])
+    has_copies = rows[0].copies is not None  # A benchmark counts them in all its rows, or in none.
+    print_table((*COLUMNS, "copies") if has_copies else COLUMNS, [row.cells() for row in rows])
     return 0 if all(goals) else 1
 
 
