@@ -11,7 +11,7 @@ import pytest
 
 from app.access.checks.authorizer import ANONYMOUS_SECONDS
 from app.access.rules.decision import Denied
-from app.cache.layout import read_whole
+from app.cache.layout import Layout, read_whole
 from app.keep.formats import KEPT_JSON
 from app.routes.responses import fast_path
 from tests.access.in_process import LocalNode, local_node
@@ -138,7 +138,7 @@ def test_renewed_token_of_the_node_loads_a_kept_model_in_an_outage(
     replica: LocalNode, world: World, tmp_path: Path
 ) -> None:
     def accepted() -> int:
-        return len(list(tmp_path.rglob("*.accepted.*")))
+        return len(list(Layout(replica.settings.cache_dir).access_lists.glob("*.accepted.*")))
 
     before = accepted()
     auth = tmp_path / "auth.json"

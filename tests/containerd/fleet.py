@@ -14,6 +14,9 @@ from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
 
+from app.cache.layout import DATA_FILE, Layout
+from app.content.digest import Digest
+from app.content.key import ContentKey
 from tests.containerd.daemon import CALL_SECONDS_MAX, Containerd
 from tests.containerd.network import Host, network
 from tests.support.certificates import certify
@@ -143,6 +146,10 @@ class Machine:
         """The content that the node lists."""
         found: list[dict[str, object]] = json.loads(self.node.ask("/api/v1/contents").body)["contents"]
         return found
+
+    def cached_file(self, digest: Digest) -> Path:
+        """The file of a verified blob in the node's cache."""
+        return Layout(self.cache_dir).content(ContentKey.of_digest(digest)) / DATA_FILE
 
     def wait_until_verified(self) -> None:
         """Wait until all content that the node lists is verified. A pulled layer is, once containerd has its file."""

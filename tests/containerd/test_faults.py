@@ -172,8 +172,7 @@ def test_layer_in_containerd_of_peer_is_corrupt(
 def test_layer_in_cache_of_peer_is_corrupt(fleet: Fleet, b: Machine, image: OciImage, note: Note) -> None:
     a, layer = fleet.machines[0], image.layers[0]
     assert a.node.ask(f"/v2/{REPOSITORY}/blobs/{layer}?ns={REGISTRY_NAME}").correct
-    (file,) = (found for found in a.cache_dir.rglob("data") if found.stat().st_size == len(image.blobs[layer]))
-    flip(file)
+    flip(a.cached_file(layer))
     fleet.wait_until_advertised()
     note(b, b.pull(NAME))
 

@@ -48,10 +48,8 @@ def test_second_attempt_succeeds(fleet: Fleet, where: str) -> None:
     name, layer = fleet.registry.publish(image, where), image.layers[0]
     target = f"/v2/{where}/blobs/{layer}?ns={REGISTRY_NAME}"
     if where == "cache":
-        before = set(b.cache_dir.rglob("data"))
         assert b.node.ask(target).correct
-        (cached,) = set(b.cache_dir.rglob("data")) - before
-        flip(cached)
+        flip(b.cached_file(layer))
     else:
         flip(stored := next(fleet.registry.storage.rglob(f"{layer.hex}/data")))
         assert not attempt(a if where == "peer" else b, name)
