@@ -1,8 +1,9 @@
 """The formats in which nodes store kept content and tell each other about it.
 
-They must not change (docs/development/design.md, Formats). An advertisement is a fixed sentence, such as "holds the
-goal <ID>", whose hash a node publishes in gossip for other nodes to look up. If a sentence, an ID or the ranking
-changed, nodes of two releases would silently miss each other's copies.
+An advertisement is a fixed sentence, such as "holds the goal <ID>", whose hash a node publishes in gossip for other
+nodes to look up. Nodes that differ in a sentence, an ID or the ranking silently miss each other's copies. The IDs of
+goals and subjects are also stored in `kept.json`, so a change of them needs a step in `app/migrations`
+(docs/development/design.md, Formats).
 """
 
 import hashlib
@@ -30,7 +31,6 @@ class AdvertisementKind(StrEnum):
     """The sentences with which a node advertises its goals and kept copies in gossip."""
 
     GOALS = HAS_GOALS
-    VERSIONS = "names the versions that it holds"
     PLATFORM = "names its platform"
     UNDECIDED = "does not know yet which entries are for it"
     APPLIED = "has applied the list"
@@ -101,11 +101,6 @@ def id_of_entry(goal_id: str, selector: tuple[tuple[str, tuple[str, ...]], ...])
 def id_of_list(changes: Iterable[tuple[str, str]]) -> str:
     """Return the ID by which nodes compare their lists. `changes` has the result of `changes_of` for each goal."""
     return hashlib.sha256(repr(list(changes)).encode()).hexdigest()
-
-
-def older_id_of_list(entry_ids: Iterable[str]) -> str:
-    """Return the ID by which peerd 0.3.0 compares keep lists. Unlike `id_of_list`, it ignores `copies`."""
-    return hashlib.sha256(" ".join(entry_ids).encode()).hexdigest()
 
 
 @lru_cache(maxsize=256)

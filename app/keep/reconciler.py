@@ -10,6 +10,7 @@ from dataclasses import replace
 from app.access.background.readiness import Servable
 from app.access.records.local import LocalRecords
 from app.access.repositories import scope_of
+from app.backoff import backoff_seconds
 from app.concurrency.tasks import Tasks
 from app.content.digest import Digest
 from app.content.manifest_document import Platform
@@ -211,17 +212,17 @@ class Reconciler:
                 progress.unsuitable = image, f"not unpacked: {error}"
 
     def _pause_after(self, error: Exception, earlier_failures: int) -> float:
-        pause: float = RETRY_SECONDS * 2 ** min(earlier_failures, 20)
+        pause = backoff_seconds(earlier_failures, first=RETRY_SECONDS, longest=self._interval_seconds * SLOW_INTERVALS)
         if isinstance(error, NotCached):  # While the disk fills, each attempt would download in vain.
-            pause = max(pause, self._interval_seconds)
-        return min(pause, self._interval_seconds * SLOW_INTERVALS)
+            return max(pause, self._interval_seconds)
+        return pause
 
     # What other nodes learn
 
     def _to_advertise(self) -> Iterable[str]:
         if self._progress or any(self._kept_copies):
-            yield from (AdvertisementKind.GOALS, AdvertisementKind.VERSIONS)
-            yield from (AdvertisementKind.PLATFORM, AdvertisementKind.PLATFORM.about(str(Platform.here())))
+            yield AdvertisementKind.GOALS
+            yield AdvertisementKind.PLATFORM.about(str(Platform.here()))
         for identity in self._kept_copies:
             # `_reconcile` has just checked that the copies of ready goals are complete.
             is_whole = identity in self._progress and self._progress[identity].state == "ready"

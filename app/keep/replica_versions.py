@@ -89,34 +89,27 @@ class ReplicaVersions:
         kept_copy = self.list.kept_copies.get(goal.id)
         found = [SeenVersion(whole.version, whole.seen_at, whole.was_named)] if whole else []
         others = self.list.replicas(goal) - {advertisements.me}
-        left = others - self._of_other_platforms()
+        left = others & self._of_this_platform()
         if not (found or left):
             left = others
         for _ in range(REPLICAS_ASKED_MAX):
             for one in found:  # Only nodes that advertise a version which is not known yet are worth asking.
-                left = (left & advertisements.nodes(AdvertisementKind.VERSIONS)) - self.list.replicas(goal, one.version)
+                left -= self.list.replicas(goal, one.version)
             if not left:
                 break
             left -= {name := ranked(goal.id, left)[0]}
             for report in (await self._ask(name, GoalQuestion(goal=goal.id))).goals:
                 with suppress(BadRequest):
-                    if report.id == goal.id:  # Nodes before 0.4.0 report all their goals.
-                        found.append(
-                            SeenVersion(str(Digest.parse(report.version or "")), report.seen_at, report.was_named)
-                        )
+                    found.append(SeenVersion(str(Digest.parse(report.version or "")), report.seen_at, report.was_named))
         return found or ([SeenVersion(kept_copy.version, kept_copy.seen_at)] if kept_copy else [])
 
     async def was_named(self, goal: Goal) -> bool:
         """Return whether upstream has confirmed the digest of a listed image to any of the nodes that keep it."""
         return any(one.was_named for one in await self.of_replicas(goal))
 
-    def _of_other_platforms(self) -> frozenset[str]:
-        """Return the nodes that advertise another platform than this node's.
-
-        peerd 0.4.0 and older advertise no platform. Such nodes are left out, because their platform may be the same.
-        """
-        nodes = self.list.advertisements.nodes
-        return nodes(AdvertisementKind.PLATFORM) - nodes(AdvertisementKind.PLATFORM.about(str(Platform.here())))
+    def _of_this_platform(self) -> frozenset[str]:
+        """Return the nodes that advertise the same platform as this node."""
+        return self.list.advertisements.nodes(AdvertisementKind.PLATFORM.about(str(Platform.here())))
 
     # Handing a copy over
 
@@ -134,13 +127,9 @@ class ReplicaVersions:
         return goal.id not in self._leaving and bool(self.list.entries_of(goal.id))
 
     async def has_successor(self, goal: Goal, kept_copy: KeptCopy) -> bool:
-        """Ask other replicas, and return whether one confirms that it has the same content and is not giving it up.
-
-        peerd 0.4.0 reports only the version of its copy, so for such a node the same version is enough.
-        """
-        same = self.list.replicas(goal, kept_copy.content)
-        others = ranked(goal.id, self.list.replicas(goal, kept_copy.version) - {self.list.advertisements.me})
-        for name in sorted(others, key=lambda one: one not in same)[:REPLICAS_ASKED_MAX]:
+        """Ask other replicas, and return whether one confirms that it has the same content and is not giving it up."""
+        others = self.list.replicas(goal, kept_copy.content) - {self.list.advertisements.me}
+        for name in ranked(goal.id, others)[:REPLICAS_ASKED_MAX]:
             reports = (await self._ask(name, GoalQuestion(goal=goal.id))).goals
             if any(_can_replace(one, kept_copy) for one in reports):
                 return True
@@ -180,10 +169,10 @@ class ReplicaVersions:
             for name in ranked(goal.id, self.list.replicas(goal, version))
         ]
         goal_of_replica = {name: goal for goal in goals for name in self.list.replicas(goal)}
-        other_platforms = self._of_other_platforms()
+        same_platform = self._of_this_platform()
         return of_version or [
             (name, GoalQuestion(goal=goal_of_replica[name].id, checks=True, part=digest_of(location)))
-            for name in sorted(goal_of_replica, key=lambda one: one in other_platforms)
+            for name in sorted(goal_of_replica, key=lambda one: one not in same_platform)
         ]
 
     async def check_parts(self, image: ImageReference, version: str, *, only: str | None = None) -> None:
@@ -247,5 +236,5 @@ def _can_replace(report: GoalReport, kept_copy: KeptCopy) -> bool:
     If a model has become private, a copy that was made while it was public might be unreadable for all clients. So such
     a copy counts only if the other node reports it as ready.
     """
-    is_same = report.version == kept_copy.version and report.content in (None, kept_copy.content)
+    is_same = report.content == kept_copy.content
     return report.stays and is_same and (not kept_copy.is_private or report.is_private or report.state == "ready")

@@ -95,8 +95,7 @@ class KeptRepositories:
 
         The first group is the nodes that advertise this digest. They come first because they also know who may read the
         content. Then come the nodes that keep each listed goal of the repository, and last all nodes that keep anything
-        of it. These later groups are needed because digests are advertised only for images, and not by peerd 0.5.0 and
-        older.
+        of it. These later groups are needed because digests are advertised only for images.
         """
         if not (replicas := self.replicas(scope)):
             return ()

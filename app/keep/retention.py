@@ -13,6 +13,7 @@ import random
 from collections.abc import Awaitable, Callable, Coroutine
 from functools import partial
 
+from app.backoff import backoff_seconds
 from app.concurrency.tasks import Tasks
 from app.keep.goal import Goal
 from app.keep.replica_versions import ReplicaVersions
@@ -81,9 +82,10 @@ class Retention:
         return goal.id in self._kept.spare or (self._kept_copies.excess_bytes > 0 and not kept_copy.is_deleted)
 
     async def _release(self, goal: Goal) -> None:
-        pause = POLL_SECONDS
+        failures = 0
         while self._should_release(goal) and not await self._try(goal):
-            pause = min(2 * pause, self._interval_seconds)
+            pause = backoff_seconds(failures, first=2 * POLL_SECONDS, longest=self._interval_seconds)
+            failures += 1
             await asyncio.sleep(pause * self._rng.uniform(0.5, 1.0))
 
     async def _release_superseded(self, old_id: str, goal: Goal) -> None:

@@ -1,7 +1,4 @@
-"""What nodes store and say about kept content.
-
-The literals are those of releases: see docs/development/design.md, Formats.
-"""
+"""What nodes store and say about kept content (docs/development/design.md, Formats)."""
 
 import asyncio
 import json
@@ -54,7 +51,6 @@ def on_arm(monkeypatch: pytest.MonkeyPatch) -> None:
 def test_statements() -> None:
     assert {statement.name: statement.value for statement in AdvertisementKind} == {
         "GOALS": "has goals",
-        "VERSIONS": "names the versions that it holds",
         "PLATFORM": "names its platform",
         "UNDECIDED": "does not know yet which entries are for it",
         "APPLIED": "has applied the list",
@@ -97,9 +93,7 @@ async def test_advertisements_about_a_held_image_that_upstream_has_deleted() -> 
         f"holds the goal {GOAL_ID} {DIGEST}",
         f"keeps the deleted digest {DIGEST} 2cc419eaa5e675d379d98992d1d50e5b96915f23297d8bd5d6d6d94bc76fc99a",
         f"keeps the digest {DIGEST} scope",
-        "names its platform",
         "names its platform linux/arm64",
-        "names the versions that it holds",
     }
 
 
@@ -112,7 +106,6 @@ async def test_advertisements_about_a_changed_list() -> None:
     entries = "[('49f5e931a2ce816a93fdd2218b0bf814', 2, False), ('4b2a89fd78c1ff1cdbdf511ad5b6f2a8', None, False)]"
     assert advertisements.latest == {
         "has applied the list 4491c0cc9fd2ea2cb1a8a488eea65d0ace48faa14f068de24bd4794146b1754f",
-        "has applied the list c79a1b26659b68607c5f5d0d6725e0503ab266352efc9736eaa85dddbd95aa28",
         f"has lately got other entries for the goal {GOAL_ID}",
         f"has lately got other entries for the goal {GOAL_ID} {entries}",
         "is a candidate for the entry 49f5e931a2ce816a93fdd2218b0bf814",

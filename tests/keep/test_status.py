@@ -52,12 +52,21 @@ async def test_closed_public_copy_does_not_replace_a_private_one(
     assert await ReplicaVersions(kept, others, MagicMock(), MagicMock()).has_successor(GOAL, held) == counts
 
 
+@pytest.mark.parametrize(("layer", "counts"), [("amd64", True), ("arm64", False)])
+async def test_only_a_copy_with_the_same_content_replaces_a_copy(layer: str, counts: bool) -> None:
+    held, other = (KeptCopy("index", 0.0, {"index": 1, name: 1}) for name in ("amd64", layer))
+    report = report_of(GoalProgress(GOAL, "ready", access=Servable(ClientGroup.EVERYBODY), is_checked=True))
+    reports = GoalReports(goals=[replace(report, version=other.version, content=other.content)])
+    kept = MagicMock(replicas=lambda *_: frozenset({"other"}))
+    others = MagicMock(ask_now=AsyncMock(return_value=reports))
+    assert await ReplicaVersions(kept, others, MagicMock(), MagicMock()).has_successor(GOAL, held) == counts
+
+
 @pytest.mark.parametrize(
     ("replicas", "expected"),
     [
         pytest.param([("ready", ClientGroup.EVERYBODY), ("ready", ClientGroup.NODES)], "nodes", id="the narrowest"),
         pytest.param([("ready", ClientGroup.NODES), ("failed", ClientGroup.ACCEPTED)], "nodes", id="of ready holders"),
-        pytest.param([("ready", ClientGroup.ACCEPTED), ("ready", None)], "accepted", id="with an older node"),
         pytest.param([("waiting", ClientGroup.EVERYBODY)], None, id="not ready"),
     ],
 )

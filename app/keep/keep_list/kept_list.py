@@ -13,7 +13,7 @@ from dataclasses import replace
 from app.content.location import ManifestInRegistry
 from app.content.names import Name
 from app.content.reference import ImageReference, Reference
-from app.keep.formats import AdvertisementKind, KeptCopy, changes_of, id_of_list, older_id_of_list, ranked
+from app.keep.formats import AdvertisementKind, KeptCopy, changes_of, id_of_list, ranked
 from app.keep.goal import Goal
 from app.keep.keep_list.edits import Edits
 from app.keep.keep_list.entries import ListEntry
@@ -86,7 +86,6 @@ class KeptList:
         self._by_scope: dict[Name, list[Goal]] = {}
         self._images: dict[Name, list[tuple[Goal, ImageReference]]] = {}
         self._list_id = ""
-        self._older_list_id = ""
         self._spread_at = 0.0
         self._lately_changed: set[str] = set()
         self._change_count = 0
@@ -277,8 +276,7 @@ class KeptList:
         """Return the live nodes that advertise a complete copy of a goal.
 
         If `version` is given, only copies that match it count. It may be a `KeptCopy.version` (such as a digest) or a
-        `KeptCopy.content` (an ID that also differs between platforms). peerd 0.4.0 advertises only the first, and older
-        releases advertise neither.
+        `KeptCopy.content` (an ID that also differs between platforms).
         """
         return self.advertisements.nodes(AdvertisementKind.HOLDS.about(goal.id, *version))
 
@@ -287,10 +285,7 @@ class KeptList:
         return bool(self.advertisements.nodes(AdvertisementKind.IRREPLACEABLE.about(goal.id)))
 
     def anonymous_denied_on(self, scope: Name) -> frozenset[str]:
-        """Return the live nodes that deny a listed file or model to anonymous clients.
-
-        Nodes with peerd 0.6.0 or older do not advertise their denials, and so are never included.
-        """
+        """Return the live nodes that deny a listed file or model to anonymous clients."""
         return self.advertisements.nodes(AdvertisementKind.CLOSED.about(scope.identity))
 
     def is_first_replica(self, goal: Goal) -> bool:
@@ -314,7 +309,7 @@ class KeptList:
         for identity in self._lately_changed if now < self._spread_at else ():
             yield from self._changes(identity)
         if entries:
-            yield from map(AdvertisementKind.APPLIED.about, (self._list_id, self._older_list_id))
+            yield AdvertisementKind.APPLIED.about(self._list_id)
         if not all(map(self._can_decide, entries)):
             yield AdvertisementKind.UNDECIDED
         for entry in entries:
@@ -369,7 +364,7 @@ class KeptList:
         self._edits.note(before, self._by_goal, set(self.kept_copies))
         changed = {one for one, same in self._by_goal.items() if one in still_new or same != before.get(one)}
         self._lately_changed = changed if now < self._spread_at else set()
-        self._identify(entries)
+        self._list_id = id_of_list(map(self._changes, self._by_goal))
         self._placements = {
             one.id: self._placements.get(one.id)
             or Placement(self.advertisements.me, one.goal.id, grace_seconds=self._grace_seconds, now=now)
@@ -399,8 +394,3 @@ class KeptList:
                 self.scopes[scope] = image.location
                 for name in filter(None, (image.name, scope)):
                     self._images[name].append((goal, image))
-
-    def _identify(self, entries: Sequence[ListEntry]) -> None:
-        """Compute hashes of the keep list, by which nodes find out whether they have the same list."""
-        self._list_id = id_of_list(map(self._changes, self._by_goal))
-        self._older_list_id = older_id_of_list(entry.id for entry in entries)

@@ -35,8 +35,7 @@ class View:
     """What one node knows about a goal from gossip. The sets contain the names of live nodes.
 
     Attributes:
-        candidates: the nodes that have the entry in their own list and match its selector. Nodes of older releases do
-            not advertise that, and so are not included.
+        candidates: the nodes that have the entry in their own list and match its selector.
         replicas: the nodes that have a complete copy.
         failing: the nodes whose last attempt has failed.
         is_irreplaceable: whether upstream cannot supply the content now. If so, no node waits for a replica that has

@@ -144,7 +144,8 @@ FAULTS = {
     "any-platform-is-a-copy": _fault(
         3,
         {"two platforms", "each", "delete"},
-        ("keep/replica_versions.py", "report.content in (None, kept_copy.content)", "True"),
+        ("keep/replica_versions.py", "replicas(goal, kept_copy.content)", "replicas(goal, kept_copy.version)"),
+        ("keep/replica_versions.py", "report.content == kept_copy.content", "report.version == kept_copy.version"),
     ),
     "kept-names-are-trimmed": _fault(
         4,
