@@ -302,9 +302,9 @@ def record(node: str, began: int, seconds: float, image: str | None = "r.test/ap
     return {**named, **fields, "started_at": started_at, "seconds": seconds, "bytes": counts, **more}
 
 
-def show_pulls(page: Browser, *pulls: dict[str, Any], older: Sequence[str] = ()) -> None:
+def show_pulls(page: Browser, *pulls: dict[str, Any], silent: Sequence[str] = ()) -> None:
     """From now on, the page gets these pulls instead of the node's, up to the limit that it asks for."""
-    missing = [{"reason": "older_version", "count": len(older), "names": older}] if older else []
+    missing = [{"reason": "no_answer", "count": len(silent), "names": silent}] if silent else []
     newest_first = sorted(pulls, key=lambda one: one["started_at"], reverse=True)
     fields = {"pulls": newest_first, "nodes": 3, "missing": missing, "private_names": False, "now": NOON}
     page.run(
@@ -334,14 +334,14 @@ def test_rollout_is_drawn_to_scale(page: Browser) -> None:
         record("a", -3600, 2, cache=MIB),
         record("a", -7200, 1, "r.test/<img src=x>\u202e\x1b:1"),
         record("a", -9000, 1, None),
-        older=["d"],
+        silent=["d"],
     )
     page.wait_for("#rollout", "20 s for 3 nodes")
     assert texts(page, "#rollout-nodes li") == [
         "a 10 s waited for the registry",
         "b 10 s waited for ip-10-0-0-1",
         "c 1.0 s failed: <b>no</b>",
-        "d unknown older version",
+        "d unknown no response",
     ]
     assert texts(page, "#rollout-axis li") == ["0", "5 s", "10 s", "15 s", "20 s"]
     colours = """[...document.querySelectorAll('#rollout .bar i')].filter(one => one.offsetWidth > 0).map(one => {

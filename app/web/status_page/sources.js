@@ -27,9 +27,9 @@ export function added(many, sources) {
   return Object.fromEntries(sources.map(([name]) => [name, many.reduce((sum, counts) => sum + counts[name], 0)]));
 }
 
-// What the clients of a member got, by source. Older members do not report `prepared` and `repeated`.
+// What the clients of a member got, by source.
 export function delivered({ served, balance }) {
-  return { ...served, prepared: Math.max(0, balance.delivered + (balance.repeated ?? 0) - total(served)) };
+  return { ...served, prepared: Math.max(0, balance.delivered + balance.repeated - total(served)) };
 }
 
 // A bar that is split by source; `whole` is what its full length stands for.

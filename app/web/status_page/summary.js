@@ -9,7 +9,7 @@ export function summary(status, members, report) {
   head(status);
   health(status, members, report);
   const loads = members.filter((member) => member.load).map((member) => member.load);
-  const sum = (name) => loads.reduce((count, load) => count + (load.balance[name] ?? 0), 0);
+  const sum = (name) => loads.reduce((count, load) => count + load.balance[name], 0);
   saved(sum("delivered"), sum("upstream"), sum("bypassed"), sum("unused_prepared"));
   stored(status);
 }

@@ -8,9 +8,8 @@ import { added, PULL_SOURCES, split, total } from "./sources.js";
 const NODES_MAX = 20;
 const STEPS = [0.1, 0.2, 0.5, 1, 2, 5, 10, 15, 30, 60, 120, 300, 600, 900, 1800, 3600, 7200, 21600, 86400];
 const TICKS_MAX = 5;
-const UNKNOWN = { older_version: "older version", no_answer: "no response" };
 
-// `missing` are the nodes whose pulls are unknown.
+// `missing` are the nodes that did not respond.
 export function timeline(rollout, missing) {
   const nodes = [...byNode(rollout)].map(([node, pulls]) => ({ node, label: shortNode(node), pulls }));
   const shown = mostRelevant(nodes);
@@ -25,8 +24,8 @@ export function timeline(rollout, missing) {
   const part = shown.length < nodes.length ? `, the ${shown.length} slowest shown` : "";
   setText(byId("rollout-facts"), `from ${began}, ${seconds(duration)} for ${plural(nodes.length, "node")}${part}`);
   byId("rollout-private").hidden = rollout.pulls.some((one) => one.image !== null);
-  const unknown = missing.map((one) => ({ node: names(one.names, one.count), label: names(one.names.map(shortNode), one.count), why: UNKNOWN[one.reason], pulls: [] }));
-  renew(byId("rollout-nodes"), [...shown, ...unknown], (row) => `${row.node} ${row.why}`, create, (element, row) => update(element, row, axis));
+  const unknown = missing.map((one) => ({ node: names(one.names, one.count), label: names(one.names.map(shortNode), one.count), pulls: [] }));
+  renew(byId("rollout-nodes"), [...shown, ...unknown], (row) => row.node, create, (element, row) => update(element, row, axis));
   const ticks = [...Array(steps + 1).keys()];
   renew(byId("rollout-axis"), ticks, String, () => make("li"), (element, tick) => {
     element.style.left = percent(tick, steps);
@@ -58,12 +57,12 @@ function create({ node, label }) {
   return make("li", {}, make("span", { className: "node", title: node }, label), make("div", { className: "lane" }), result);
 }
 
-function update(element, { pulls, why }, axis) {
+function update(element, { pulls }, axis) {
   const [, lane, result] = element.children;
   const main = mainPull(pulls);
   element.dataset.state = main?.state ?? "missing";
   setText(result.firstElementChild, main ? seconds(main.seconds) : "unknown");
-  setText(result.lastElementChild, main ? explanation(main) : why);
+  setText(result.lastElementChild, main ? explanation(main) : "no response");
   result.title = result.textContent;
   const createBar = () => make("div", { className: "bar" }, make("div", { className: "split", attributes: { role: "img" } }));
   renew(lane, pulls, (pull) => pull.started_at, createBar, (bar, pull) => {
