@@ -83,12 +83,8 @@ def test_saved_traffic_and_copies(page: Browser, nodes: list[Node], images: Gate
         "west-2 · 1 of 1 alive",
     ]
     row = f"#images tr[data-key='{NAME}/saved']"
-    page.wait_for(row, "1.00")
-    assert page.run(f"[...document.querySelector({row!r}).cells].slice(0, 4).map(cell => cell.textContent)") == [
-        f"{NAME}/saved",
-        *["4.00 MiB"] * 2,
-        "1.00",
-    ]
+    cells = [f"{NAME}/saved", "4.00 MiB", "4.00 MiB", "1.00"]
+    page.wait_until(lambda: texts(page, f"{row} > *")[:4] == cells, "counting one whole copy")
     page.wait_for(row, "s ago")
     page.wait_until(lambda: page.text("#images-count") == "by 3 nodes", "showing data of all members")
     # The legend has a rate for each source, and the chart is not empty.
