@@ -1072,7 +1072,7 @@ paths:
                     addition: { option: hosts, value: registry.example }
                     nodes: [node-a, node-b]
                 unknown:
-                  - { why: its version of peerd reports no findings, nodes: [node-d] }
+                  - { why: it did not respond in time, nodes: [node-d] }
                 remedy: "--hosts 'docker.io registry.example'"
         "500": { $ref: "#/components/responses/InternalError" }
 
@@ -1166,7 +1166,7 @@ paths:
                     waited_for: { kind: peer, name: node-a, seconds: 3.9 }
                 nodes: 3
                 missing:
-                  - { reason: older_version, count: 1, names: [node-d] }
+                  - { reason: no_answer, count: 1, names: [node-d] }
                 private_names: false
                 now: "2025-06-01T09:25:00Z"
         "422": { $ref: "#/components/responses/Unprocessable" }
@@ -1426,7 +1426,7 @@ paths:
                 retry: 2000
 
                 event: members
-                data: {"members": [{"name": "node-a", "zone": null, "state": "alive", "me": true, "peer_address": null, "gossip_address": null, "version": "0.8.0", "keys": 0, "round_trip_seconds": null}]}
+                data: {"members": [{"name": "node-a", "zone": null, "state": "alive", "me": true, "peer_address": null, "gossip_address": null, "version": "0.8.0", "keys": 0, "round_trip_seconds": null}], "not_joined": []}
 
                 event: transfers
                 data: {"transfers": []}
@@ -2384,7 +2384,7 @@ components:
     Status:
       type: object
       description: The status of one node. Byte counts start at 0 when the node starts.
-      required: [node, cache, bytes, members, transfers, saved_upstream_bytes]
+      required: [node, cache, containerd, bytes, members, transfers, saved_upstream_bytes, balance, report, recent_errors]
       properties:
         node: { $ref: "#/components/schemas/Node" }
         cache: { $ref: "#/components/schemas/Cache" }
@@ -2403,7 +2403,6 @@ components:
           type: array
           description: The latest warnings and errors in the node's log, newest first. `--log-level` applies.
           maxItems: 20
-          default: []
           items: { $ref: "#/components/schemas/LoggedError" }
     ContainerdContent:
       type: object
@@ -2415,7 +2414,7 @@ components:
     Balance:
       type: object
       description: What a node has saved and missed since its start, in bytes. `peerd selftest` does not count.
-      required: [delivered, upstream, bypassed]
+      required: [delivered, repeated, prepared, unused_prepared, upstream, bypassed]
       properties:
         delivered: { type: integer, minimum: 0, description: "What clients got: the bytes sent to them, without `repeated`, and with `prepared`." }
         repeated: { type: integer, minimum: 0, description: Sent to containerd more than once for one pull. }
@@ -2441,7 +2440,7 @@ components:
           type: [string, "null"]
           description: >-
             The Helm values as YAML, or without the chart the options, with the additions of all findings; null if there are none.
-            Each list is complete. peerd 0.5.0 sends a Helm command instead, which is not safe to run.
+            Each list is complete.
     Finding:
       type: object
       description: A problem, and what to do about it.
@@ -2494,7 +2493,7 @@ components:
     Node:
       type: object
       description: Identity and configuration of a node.
-      required: [name, zone, version, state, membership, doors, started_at, uptime_seconds]
+      required: [name, zone, version, state, membership, doors, started_at, uptime_seconds, containerd_asked_at, containerd_fault, unmirrored]
       properties:
         name: { type: string, description: Its name in the cluster (`--node-name`). }
         zone: { type: [string, "null"], description: Its zone (`--zone`). }
@@ -2520,7 +2519,7 @@ components:
     Doors:
       type: object
       description: Listen addresses as host and port; null if a listener is disabled.
-      required: [http, metrics, peer, gossip]
+      required: [http, metrics, hub, peer, gossip]
       properties:
         http: { type: string, description: For clients on this node (`--http-addr`). }
         metrics: { type: [string, "null"], description: For metrics and probes (`--metrics-addr`). }
@@ -2530,7 +2529,7 @@ components:
     Cache:
       type: object
       description: The chunk cache on disk.
-      required: [used_bytes, quota_bytes, contents, chunks]
+      required: [used_bytes, quota_bytes, limit_bytes, min_free_bytes, dir, free_bytes, contents, chunks]
       properties:
         used_bytes: { type: integer, minimum: 0, description: Used disk space. }
         quota_bytes: { type: integer, minimum: 0, description: Maximum disk space (`--cache-size`). }
@@ -2567,7 +2566,7 @@ components:
     MemberCounts:
       type: object
       description: Number of members by state, including this node.
-      required: [alive, failed, left]
+      required: [alive, failed, left, absent]
       properties:
         alive: { type: integer, minimum: 0, description: Reachable. }
         failed: { type: integer, minimum: 0, description: Unreachable. }
@@ -2577,7 +2576,7 @@ components:
     MemberList:
       type: object
       description: The members of the cluster.
-      required: [members]
+      required: [members, not_joined]
       properties:
         members:
           type: array
@@ -2621,7 +2620,7 @@ components:
     MemberLoad:
       type: object
       description: A member's cache size, and its byte counts since its start.
-      required: [cache_used_bytes, cache_quota_bytes, served, received, uploaded]
+      required: [cache_used_bytes, cache_quota_bytes, cache_limit_bytes, served, received, uploaded, balance]
       properties:
         cache_used_bytes: { type: integer, minimum: 0, description: Used disk space. }
         cache_quota_bytes: { type: integer, minimum: 0, description: Maximum disk space. }
@@ -2634,7 +2633,7 @@ components:
     Savings:
       type: object
       description: What the clients of all nodes got, and what upstream sent for it.
-      required: [nodes, unanswered, served_bytes, upstream_bytes, saved_share]
+      required: [nodes, unanswered, served_bytes, delivered_bytes, unused_prepared_bytes, upstream_bytes, bypassed_bytes, saved_share]
       properties:
         nodes: { type: integer, minimum: 1, description: How many nodes are counted. }
         unanswered:
@@ -2670,7 +2669,7 @@ components:
     GoalStatus:
       type: object
       description: An image, file or model that nodes should have.
-      required: [id, name, reason, version, size_bytes, wanted_nodes, ready_nodes, done_bytes, only_in_cluster, remarks]
+      required: [id, name, reason, version, size_bytes, wanted_nodes, ready_nodes, ready_for, done_bytes, only_in_cluster, remarks]
       properties:
         id: { type: string, description: The same on all nodes. }
         name: { type: [string, "null"], description: "The reference. If clients may not see it: its position in this node's list, or null." }
@@ -2685,7 +2684,7 @@ components:
           description: >-
             The clients that can get a kept entry while upstream does not answer: `everybody`; the clients of `nodes` that have a credential for it; or only
             clients with a credential that upstream has `accepted` before. Each includes the next. If holders differ, it is the narrowest. It is
-            null if no node is ready, for a prepared image, and if the holders run 0.5.0 or older.
+            null if no node is ready, and for a prepared image.
         done_bytes: { type: integer, minimum: 0, description: Progress towards `size_bytes` times `wanted_nodes`. }
         only_in_cluster: { type: boolean, description: Whether upstream has deleted it. }
         remarks:
@@ -2764,8 +2763,8 @@ components:
       properties:
         reason:
           type: string
-          enum: [no_answer, older_version, truncated]
-          description: They have failed or did not answer in time, their version has no such list, or they sent only their most recently read ones.
+          enum: [no_answer, truncated]
+          description: They have failed or did not answer in time, or they sent only their most recently read ones.
         count: { type: integer, minimum: 1, description: Number of these members. }
         names: { type: array, items: { type: string }, description: The names of the first ten. }
 
@@ -2887,9 +2886,11 @@ components:
       required:
         - id
         - key
+        - name
         - kind
         - door
         - state
+        - closed_by_client
         - done_bytes
         - total_bytes
         - source_bytes
@@ -3045,7 +3046,7 @@ components:
     PreheatNode:
       type: object
       description: The progress of a preheat on one node.
-      required: [name, state, done_bytes, total_bytes, error]
+      required: [name, state, done_bytes, total_bytes, error, left_out]
       properties:
         name: { type: string, description: The node's name. }
         state: { type: string, enum: [waiting, running, finished, failed], description: The state of this node's part. }
@@ -3069,10 +3070,10 @@ components:
     PurgedNode:
       type: object
       description: What one node removed.
-      required: [name, forgotten_bytes, forgotten_contents, error]
+      required: [name, forgotten_bytes, forgotten_contents, kept, error]
       properties:
         name: { type: string, description: The node's name. }
         forgotten_bytes: { type: integer, minimum: 0, description: Freed disk space. }
         forgotten_contents: { type: integer, minimum: 0, description: "Number of removed entries. A URL may have several versions." }
-        kept: { type: boolean, default: false, description: "Whether the node keeps some of it, and so will fetch it again." }
+        kept: { type: boolean, description: "Whether the node keeps some of it, and so will fetch it again." }
         error: { type: [string, "null"], description: "Why the request to this node failed; null if it succeeded." }

@@ -36,7 +36,7 @@ from app.observability.content_labels import Labels, is_shown
 from app.observability.formats import Label
 from app.peer_rpc.calls import ITEMS
 from app.peer_rpc.documents import PART_DIGITS, ItemsRequest, NodeItems
-from app.peer_rpc.nodes import OtherNodes, UnknownToNode
+from app.peer_rpc.nodes import OtherNodes
 
 log = logging.getLogger(__name__)
 
@@ -65,7 +65,7 @@ a part as an item of its own.
 MISSING_NAMES_MAX = 10
 
 Kind = Literal["image", "file", "model", "blob"]
-Reason = Literal["no_answer", "older_version", "truncated"]
+Reason = Literal["no_answer", "truncated"]
 _ByNode = Mapping[str, Sequence[Item]]
 
 
@@ -397,8 +397,8 @@ class ItemLists:
         own = await self._own.for_client(CLUSTER_ITEMS_MAX, has_key=has_key)
         by_node = {self._me: own.items}
         parts = set(own.parts)
-        responses, errors = await self._others.ask_all(names, ITEMS, request, CLUSTER_SECONDS)
-        missing = reasons_of([*expected, *names], responses, errors)
+        responses, _ = await self._others.ask_all(names, ITEMS, request, CLUSTER_SECONDS)
+        missing = unanswered([*expected, *names], responses)
         for name, response in responses.items():
             by_node[name] = response.items[: request.limit]
             parts.update(response.parts[: request.limit * PARTS_PER_ITEM])
@@ -408,15 +408,9 @@ class ItemLists:
         return ItemList(items=items, total=len(items), nodes=len(by_node), missing=missing_nodes(missing)), by_node
 
 
-def reasons_of(
-    expected: Iterable[str], answers: Container[str], errors: Mapping[str, SourceError]
-) -> dict[str, Reason]:
-    """Return, for each expected node that has not responded, the reason why it is missing from a list."""
-    return {
-        name: "older_version" if isinstance(errors.get(name), UnknownToNode) else "no_answer"
-        for name in expected
-        if name not in answers
-    }
+def unanswered(expected: Iterable[str], responses: Container[str]) -> dict[str, Reason]:
+    """Return the expected nodes that have sent no list, each with the reason `no_answer`."""
+    return {name: "no_answer" for name in expected if name not in responses}
 
 
 def missing_nodes(reasons: Mapping[str, Reason]) -> list[MissingNodes]:

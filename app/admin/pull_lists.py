@@ -7,7 +7,7 @@ from collections.abc import Callable, Sequence
 from datetime import UTC, datetime
 from functools import partial
 
-from app.admin.content_lists import CLUSTER_SECONDS, Items, missing_nodes, reasons_of
+from app.admin.content_lists import CLUSTER_SECONDS, Items, missing_nodes, unanswered
 from app.api import models
 from app.concurrency.single_flight import SingleFlight
 from app.content.reference import is_image
@@ -57,11 +57,11 @@ class PullLists:
         names = self._others.live()
         share = max(1, min(limit, CLUSTER_PULLS_MAX // (len(names) + 1)))
         request = PullsRequest(self._items.consent, share, image, has_key)
-        responses, errors = await self._others.ask_all(names, PULLS, request, CLUSTER_SECONDS)
+        responses, _ = await self._others.ask_all(names, PULLS, request, CLUSTER_SECONDS)
         found = [(self._me, one) for one in self._own(image, limit, None, has_key=has_key)]
         found += [(name, one) for name, response in responses.items() for one in response.pulls[:share]]
         newest = heapq.nlargest(limit, found, key=lambda pair: pair[1].started_at)
-        missing = reasons_of([*expected, *names], responses, errors)
+        missing = unanswered([*expected, *names], responses)
         # If a node sent its full share, and all of those pulls are among the newest, it may have more pulls that belong
         # in the list.
         for name, count in Counter(name for name, _ in newest).items():

@@ -76,14 +76,13 @@ class Balance(BaseModel):
         int,
         Field(description="What clients got: the bytes sent to them, without `repeated`, and with `prepared`.", ge=0),
     ]
-    repeated: Annotated[int | None, Field(description="Sent to containerd more than once for one pull.", ge=0)] = None
+    repeated: Annotated[int, Field(description="Sent to containerd more than once for one pull.", ge=0)]
     prepared: Annotated[
-        int | None, Field(description="Layers that were unpacked before a pull, and that a pull has then used.", ge=0)
-    ] = None
+        int, Field(description="Layers that were unpacked before a pull, and that a pull has then used.", ge=0)
+    ]
     unused_prepared: Annotated[
-        int | None,
-        Field(description="Layers that were unpacked before a pull, and that no pull has used so far.", ge=0),
-    ] = None
+        int, Field(description="Layers that were unpacked before a pull, and that no pull has used so far.", ge=0)
+    ]
     upstream: Annotated[int, Field(description="Received from upstream, also in advance.", ge=0)]
     bypassed: Annotated[int, Field(description="Layers that containerd has pulled without the node.", ge=0)]
 
@@ -121,7 +120,7 @@ class Doors(BaseModel):
     metrics: Annotated[str | None, Field(description="For metrics and probes (`--metrics-addr`).")]
     hub: Annotated[
         str | None, Field(description="For pods: model hubs, and the hosts of `--pod-hosts` (`--hub-addr`).")
-    ] = None
+    ]
     peer: Annotated[str | None, Field(description="For other nodes (`--peer-addr`).")]
     gossip: Annotated[str | None, Field(description="For replicating filters (`--gossip-addr`).")]
 
@@ -133,16 +132,16 @@ class Cache(BaseModel):
     used_bytes: Annotated[int, Field(description="Used disk space.", ge=0)]
     quota_bytes: Annotated[int, Field(description="Maximum disk space (`--cache-size`).", ge=0)]
     limit_bytes: Annotated[
-        int | None,
+        int,
         Field(
             description="Disk space that the cache may use now: `quota_bytes`, or less if its disk has less room.", ge=0
         ),
-    ] = None
+    ]
     min_free_bytes: Annotated[
-        int | None, Field(description="Disk space that the cache leaves free (`--cache-min-free`).", ge=0)
-    ] = None
-    dir: Annotated[str | None, Field(description="The cache's directory, as the node sees it (`--cache-dir`).")] = None
-    free_bytes: Annotated[int | None, Field(description="Free space on the disk of that directory.", ge=0)] = None
+        int, Field(description="Disk space that the cache leaves free (`--cache-min-free`).", ge=0)
+    ]
+    dir: Annotated[str, Field(description="The cache's directory, as the node sees it (`--cache-dir`).")]
+    free_bytes: Annotated[int, Field(description="Free space on the disk of that directory.", ge=0)]
     contents: Annotated[
         int, Field(description="Number of cached blobs, manifests and files, including incomplete ones.", ge=0)
     ]
@@ -177,9 +176,8 @@ class MemberCounts(BaseModel):
         int, Field(description="Shut down properly, or ended with a node that `--join` no longer lists.", ge=0)
     ]
     absent: Annotated[
-        int | None,
-        Field(description="Nodes in `--join` on which peerd has been missing for at least 45 seconds.", ge=0),
-    ] = None
+        int, Field(description="Nodes in `--join` on which peerd has been missing for at least 45 seconds.", ge=0)
+    ]
 
 
 class MemberLoad(BaseModel):
@@ -189,12 +187,12 @@ class MemberLoad(BaseModel):
     cache_used_bytes: Annotated[int, Field(description="Used disk space.", ge=0)]
     cache_quota_bytes: Annotated[int, Field(description="Maximum disk space.", ge=0)]
     cache_limit_bytes: Annotated[
-        int | None, Field(description="The quota, or less if the member reports that its disk has less room.", ge=0)
-    ] = None
+        int, Field(description="The quota, or less if the member reports that its disk has less room.", ge=0)
+    ]
     served: BytesBySource
     received: ReceivedBytes
     uploaded: Annotated[int, Field(description="Sent to other nodes.", ge=0)]
-    balance: Balance | None = None
+    balance: Balance
 
 
 class Savings(BaseModel):
@@ -204,20 +202,16 @@ class Savings(BaseModel):
     nodes: Annotated[int, Field(description="How many nodes are counted.", ge=1)]
     unanswered: Annotated[list[str], Field(description="Live nodes that did not answer. They are not counted.")]
     served_bytes: Annotated[int, Field(description="Sent to clients.", ge=0)]
-    delivered_bytes: Annotated[
-        int | None, Field(description="The sum of `delivered` in each node's `Balance`.", ge=0)
-    ] = None
+    delivered_bytes: Annotated[int, Field(description="The sum of `delivered` in each node's `Balance`.", ge=0)]
     unused_prepared_bytes: Annotated[
-        int | None,
-        Field(description="Layers that were unpacked for a pull that has not come. They save nothing.", ge=0),
-    ] = None
+        int, Field(description="Layers that were unpacked for a pull that has not come. They save nothing.", ge=0)
+    ]
     upstream_bytes: Annotated[
         int, Field(description="Received from upstream, also in advance, but not from `peerd selftest`.", ge=0)
     ]
     bypassed_bytes: Annotated[
-        int | None,
-        Field(description="Layers that containerd has pulled without peerd. They are in no other sum.", ge=0),
-    ] = None
+        int, Field(description="Layers that containerd has pulled without peerd. They are in no other sum.", ge=0)
+    ]
     saved_share: Annotated[
         float | None,
         Field(
@@ -286,9 +280,9 @@ class MissingNodes(BaseModel):
 
     model_config = ConfigDict(frozen=True)
     reason: Annotated[
-        Literal["no_answer", "older_version", "truncated"],
+        Literal["no_answer", "truncated"],
         Field(
-            description="They have failed or did not answer in time, their version has no such list, or they sent only their most recently read ones."
+            description="They have failed or did not answer in time, or they sent only their most recently read ones."
         ),
     ]
     count: Annotated[int, Field(description="Number of these members.", ge=1)]
@@ -361,7 +355,7 @@ class Transfer(BaseModel):
     name: Annotated[
         str | None,
         Field(description="The name of its image, file or model, as in `/api/v1/items`; null if it has none."),
-    ] = None
+    ]
     kind: Annotated[
         Literal["blob", "manifest", "file"], Field(description="A blob or manifest of an image, or a file from a URL.")
     ]
@@ -373,11 +367,11 @@ class Transfer(BaseModel):
         ),
     ]
     closed_by_client: Annotated[
-        bool | None,
+        bool,
         Field(
             description="Whether the client closed the connection before the end; the state is then `finished`. containerd does this for parallel downloads\nof a layer: it requests ranges without an end, and reads only a part of each response.\n"
         ),
-    ] = None
+    ]
     done_bytes: Annotated[int, Field(description="Bytes sent to the client.", ge=0)]
     total_bytes: Annotated[
         int | None, Field(description="Size of the response; null if upstream has not reported it yet.", ge=0)
@@ -443,7 +437,7 @@ class PreheatNode(BaseModel):
         Field(
             description="Foreign layers (Windows) that are available neither from the registry nor from their URLs, and why."
         ),
-    ] = None
+    ]
 
 
 class PurgedNode(BaseModel):
@@ -455,7 +449,7 @@ class PurgedNode(BaseModel):
     forgotten_contents: Annotated[
         int, Field(description="Number of removed entries. A URL may have several versions.", ge=0)
     ]
-    kept: Annotated[bool, Field(description="Whether the node keeps some of it, and so will fetch it again.")] = False
+    kept: Annotated[bool, Field(description="Whether the node keeps some of it, and so will fetch it again.")]
     error: Annotated[str | None, Field(description="Why the request to this node failed; null if it succeeded.")]
 
 
@@ -513,19 +507,19 @@ class Node(BaseModel):
     containerd_asked_at: Annotated[
         AwareDatetime | None,
         Field(description="Time of the last request from containerd, in UTC; null if there was none since the start."),
-    ] = None
+    ]
     containerd_fault: Annotated[
         str | None,
         Field(
             description="Why containerd does not use this node as a mirror, and how to fix it; null if it is configured to."
         ),
-    ] = None
+    ]
     unmirrored: Annotated[
         str | None,
         Field(
             description="Which registries outside `--hosts` containerd has pulled images from, and how to mirror them; null if none."
         ),
-    ] = None
+    ]
 
 
 class Bytes(BaseModel):
@@ -588,9 +582,9 @@ class GoalStatus(BaseModel):
     ready_for: Annotated[
         Literal["everybody", "nodes", "accepted"] | None,
         Field(
-            description="The clients that can get a kept entry while upstream does not answer: `everybody`; the clients of `nodes` that have a credential for it; or only clients with a credential that upstream has `accepted` before. Each includes the next. If holders differ, it is the narrowest. It is null if no node is ready, for a prepared image, and if the holders run 0.5.0 or older."
+            description="The clients that can get a kept entry while upstream does not answer: `everybody`; the clients of `nodes` that have a credential for it; or only clients with a credential that upstream has `accepted` before. Each includes the next. If holders differ, it is the narrowest. It is null if no node is ready, and for a prepared image."
         ),
-    ] = None
+    ]
     done_bytes: Annotated[int, Field(description="Progress towards `size_bytes` times `wanted_nodes`.", ge=0)]
     only_in_cluster: Annotated[bool, Field(description="Whether upstream has deleted it.")]
     remarks: Annotated[
@@ -783,7 +777,7 @@ class Report(BaseModel):
     remedy: Annotated[
         str | None,
         Field(
-            description="The Helm values as YAML, or without the chart the options, with the additions of all findings; null if there are none. Each list is complete. peerd 0.5.0 sends a Helm command instead, which is not safe to run."
+            description="The Helm values as YAML, or without the chart the options, with the additions of all findings; null if there are none. Each list is complete."
         ),
     ]
 
@@ -794,9 +788,9 @@ class MemberList(BaseModel):
     model_config = ConfigDict(frozen=True)
     members: Annotated[list[Member], Field(description="Sorted by name, including this node.")]
     not_joined: Annotated[
-        list[str] | None,
+        list[str],
         Field(description="Addresses that `--join` has listed for 45 seconds, and that belong to none of the members."),
-    ] = None
+    ]
 
 
 class GoalList(BaseModel):
@@ -840,7 +834,7 @@ class Status(BaseModel):
     model_config = ConfigDict(frozen=True)
     node: Node
     cache: Cache
-    containerd: ContainerdContent | None = None
+    containerd: ContainerdContent
     bytes: Bytes
     members: MemberCounts
     transfers: Annotated[int, Field(description="Number of running transfers to clients.", ge=0)]
@@ -850,16 +844,15 @@ class Status(BaseModel):
             description="`delivered` minus `upstream` of `balance`. Negative on a node that downloaded more for other nodes than for its own clients. The sum over all nodes is what the cluster saved."
         ),
     ]
-    balance: Balance | None = None
-    report: Report | None = None
+    balance: Balance
+    report: Report
     recent_errors: Annotated[
         list[LoggedError],
         Field(
             description="The latest warnings and errors in the node's log, newest first. `--log-level` applies.",
             max_length=20,
-            validate_default=True,
         ),
-    ] = []
+    ]
 
 
 class StatusEvent(BaseModel):

@@ -1,7 +1,6 @@
 """Typed functions for a node's /api/v1 (see openapi/).
 
-The functions raise NodeRefused for an error response, and NodeUnreachable if there is no usable response. For a route
-that older versions lack, a 404 is taken to mean that the node is too old.
+The functions raise NodeRefused for an error response, and NodeUnreachable if there is no usable response.
 """
 
 import json
@@ -24,9 +23,8 @@ from app.api.models import (
     Savings,
     Status,
     TransferList,
-    UnknownNodes,
 )
-from app.api_client.node import NodeClient, NodeRefused, NodeUnreachable, fault_text
+from app.api_client.node import NodeClient, NodeUnreachable, fault_text
 from app.content import key_proof
 from app.content.reference import ALL_FILES, FileSelection
 
@@ -56,20 +54,14 @@ def items(
     `key` is the node's private TLS key, or None if the caller cannot read that key. With a key, the request proves that
     the caller has it, and the node then reveals the names of private images.
     """
-    found = _if_known(node, ItemList, f"/api/v1/items?{_query(limit, image, all_nodes=all_nodes)}", **_proof(key))
-    if found is None:
-        raise NodeUnreachable(f"{node.url} runs an older version of peerd, which cannot list its content")
-    if image is not None and found.holders is None:
-        raise NodeUnreachable(f"{node.url} runs an older version of peerd, which cannot list one image")
-    return found
+    query = _query(limit, image, all_nodes=all_nodes)
+    return _call(node, ItemList, "GET", f"/api/v1/items?{query}", None, **_proof(key))
 
 
 def pulls(node: NodeClient, *, all_nodes: bool, limit: int, image: str | None, key: bytes | None) -> PullList:
     """Return the pulls of the node, or of all nodes. The arguments are as for `items`."""
-    found = _if_known(node, PullList, f"/api/v1/pulls?{_query(limit, image, all_nodes=all_nodes)}", **_proof(key))
-    if found is None:
-        raise NodeUnreachable(f"{node.url} runs an older version of peerd, which records no pulls")
-    return found
+    query = _query(limit, image, all_nodes=all_nodes)
+    return _call(node, PullList, "GET", f"/api/v1/pulls?{query}", None, **_proof(key))
 
 
 def _query(limit: int, image: str | None, *, all_nodes: bool) -> str:
@@ -83,30 +75,21 @@ def _proof(key: bytes | None) -> dict[str, str]:
 
 def savings(node: NodeClient) -> Savings:
     """Return the cluster's totals of bytes sent to clients and bytes downloaded from upstream."""
-    if (found := _if_known(node, Savings, "/api/v1/savings")) is None:
-        raise NodeUnreachable(f"{node.url} runs an older version of peerd, which shows this only on its web page")
-    return found
+    return _call(node, Savings, "GET", "/api/v1/savings")
 
 
 def findings(node: NodeClient) -> Report:
-    """Return the findings of all nodes.
-
-    If the node is too old to report findings, the report lists that node's findings as unknown.
-    """
-    if (found := _if_known(node, Report, "/api/v1/findings")) is not None:
-        return found
-    unknown = UnknownNodes(why="its version of peerd reports no findings", nodes=[status(node).node.name])
-    return Report(nodes=0, findings=[], unknown=[unknown], remedy=None)
+    """Return the findings of all nodes."""
+    return _call(node, Report, "GET", "/api/v1/findings")
 
 
-def goals(node: NodeClient, reference: str | None = None) -> GoalList | None:
+def goals(node: NodeClient, reference: str | None = None) -> GoalList:
     """Return the progress of the content that nodes store permanently ("keep") or unpack in advance ("prepare").
 
-    If `reference` is given, only that image, file or model is listed. Return None if the node is too old for this
-    request.
+    If `reference` is given, only that image, file or model is listed.
     """
     query = "" if reference is None else f"?reference={quote(reference, safe='')}"
-    return _if_known(node, GoalList, f"/api/v1/goals{query}")
+    return _call(node, GoalList, "GET", f"/api/v1/goals{query}")
 
 
 def start_preheat(
@@ -120,9 +103,7 @@ def start_preheat(
 
     `nodes` is a number of nodes, or `"all"`. `selection` and `authorization` apply only to models.
     """
-    # Leave out empty patterns, because older nodes reject these fields.
-    patterns = {name: values for name, values in asdict(selection).items() if values}
-    document = {"references": references, "nodes": nodes, **patterns}
+    document = {"references": references, "nodes": nodes, **asdict(selection)}
     headers = {"X-Hub-Authorization": authorization} if authorization else {}
     return _call(node, Preheat, "POST", "/api/v1/preheat", json.dumps(document).encode(), **headers)
 
@@ -136,15 +117,6 @@ def purge(node: NodeClient, target: str, *, all_nodes: bool) -> Purge:
     """Purge a digest, an image or a URL from the cache."""
     query = "?all_nodes=true" if all_nodes else ""
     return _call(node, Purge, "DELETE", f"/api/v1/contents/{quote(target, safe=':')}{query}")
-
-
-def _if_known(node: NodeClient, model: type[_Model], target: str, **headers: str) -> _Model | None:
-    try:
-        return _call(node, model, "GET", target, None, **headers)
-    except NodeRefused as error:
-        if error.status != 404:
-            raise
-        return None
 
 
 def _call(

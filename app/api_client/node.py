@@ -29,7 +29,7 @@ _UNSENDABLE: Final = re.compile(r"[^\x21-\x7e]+")
 _NODE_HEADER: Final = "X-MS-Peerd-Node"
 """The response header by which peerd is recognised.
 
-All released versions of peerd send it for `GET /v2/`. Registries and Azure/peerd do not.
+peerd sends it for `GET /v2/`. Registries and Azure/peerd do not.
 """
 _BODY_BYTES_MAX: Final = 4096
 _TEXT_LENGTH_MAX: Final = 100

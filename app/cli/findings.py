@@ -19,8 +19,7 @@ def show_finding(finding: Finding) -> None:
 
 def show_remedy(remedy: str | None) -> None:
     """Print the settings that a report suggests, without indentation, so that they can be copied into a file."""
-    # Hide the `helm` command that version 0.5.0 sends. It may reset the image, or delete a parent chart's objects.
-    if remedy is not None and not remedy.startswith("helm "):
+    if remedy is not None:
         click.echo(f"\nTo apply this advice, set:\n{remedy}")
 
 

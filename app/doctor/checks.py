@@ -70,7 +70,7 @@ def examine(
         status = None
         about_node = failed("node", str(error), None)
     findings = [worded(one, release) for one in _checks(settings, node, status, about_node, overlaybd_config, now)]
-    if status is None or status.report is None:
+    if status is None:
         return Examination(findings, None)
     observed = [Finding.of_api(one) for one in status.report.findings]
     checked = {_gist(one) for one in findings}

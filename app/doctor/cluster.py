@@ -13,7 +13,7 @@ from app.doctor.finding import Finding, warning
 from app.doctor.neighbours import GOSSIP_PORT, PEER_PORT, Neighbours, fault_of, neighbours_of
 from app.peer_rpc.calls import HEALTH
 from app.peer_rpc.documents import HealthProbe, ReachFault
-from app.peer_rpc.nodes import OtherNodes, UnknownToNode
+from app.peer_rpc.nodes import OtherNodes
 from app.settings import Settings
 from app.upstream.policy import dns
 from app.upstream.policy.url import Address
@@ -150,9 +150,7 @@ class ClusterWatch:
     async def _at_peer_port(self, names: Collection[str]) -> _Round:
         healths, errors = await self._others.ask_all(names, HEALTH, HealthProbe())
         responses = {name: health.unreachable for name, health in healths.items()}
-        # An older node does not know the call, but its response shows that it is reachable.
-        responses |= {name: {} for name, error in errors.items() if isinstance(error, UnknownToNode)}
-        return responses, {name: fault_of(error) for name, error in errors.items() if name not in responses}
+        return responses, {name: fault_of(error) for name, error in errors.items()}
 
     async def _at_gossip_port(self, names: Collection[str]) -> _Round:
         responses: dict[str, Mapping[str, ReachFault]] = {}

@@ -38,17 +38,17 @@ def check_disk(settings: Settings, cache: Cache | None) -> Finding:
     `cache` is the status from the running node, or None if no node responds. Values from `cache` take precedence over
     `settings`, because the node may have other options and mounts than this command.
     """
-    folder = Path(cache.dir) if cache and cache.dir else settings.cache_dir
-    existing = nearest_existing(folder)
-    if cache is None:
-        if not os.access(existing, os.W_OK):
-            return failed("disk", f"{existing} cannot be written to by this user", _OTHER_FOLDER)
-        disk = shutil.disk_usage(existing)
-        return _check_space(folder, disk.free, 0, settings.cache_size, settings.cache_min_free.bytes_of(disk.total))
-    # Older nodes report neither their folder nor its free space.
-    free = shutil.disk_usage(existing).free if cache.free_bytes is None else cache.free_bytes
-    min_free = cache.min_free_bytes or 0
-    return read_only_fault(folder) or _check_space(folder, free, cache.used_bytes, cache.quota_bytes, min_free)
+    if cache is not None:
+        folder = Path(cache.dir)
+        return read_only_fault(folder) or _check_space(
+            folder, cache.free_bytes, cache.used_bytes, cache.quota_bytes, cache.min_free_bytes
+        )
+    existing = nearest_existing(settings.cache_dir)
+    if not os.access(existing, os.W_OK):
+        return failed("disk", f"{existing} cannot be written to by this user", _OTHER_FOLDER)
+    disk = shutil.disk_usage(existing)
+    min_free = settings.cache_min_free.bytes_of(disk.total)
+    return _check_space(settings.cache_dir, disk.free, 0, settings.cache_size, min_free)
 
 
 def read_only_fault(folder: Path) -> Finding | None:

@@ -32,7 +32,7 @@ from app.errors import PeerdError, Unobtainable, UpstreamUnresolved
 from app.observability.metrics import Metrics, value_of
 from app.peer_rpc.calls import HEALTH
 from app.peer_rpc.documents import Document, NodeHealth
-from app.peer_rpc.nodes import OtherNodes, UnknownToNode
+from app.peer_rpc.nodes import OtherNodes
 from app.pull_tracker.record import Pull
 from app.settings import Settings
 from peerd_gossip import Gossip
@@ -221,9 +221,7 @@ class Health:
         lost = self._cluster.failed() if self._cluster else []
         unknown = dict.fromkeys(lost, "it has left the cluster without a shutdown")
         unknown |= dict.fromkeys(names.keys() - responses.keys(), "it did not respond in time")
-        for name, error in errors.items():
-            is_older = isinstance(error, UnknownToNode)
-            unknown[name] = "its version of peerd reports no findings" if is_older else why_unreachable(error)
+        unknown |= {name: why_unreachable(error) for name, error in errors.items()}
         return report_of(by_node, unknown, self._settings, self._release)
 
     def _findings(self) -> list[Finding]:

@@ -34,8 +34,8 @@ class HelmRelease:
 
     Attributes:
         values_path: where peerd's settings are nested in the release's values: `("peerd",)`, or `("infra", "peerd")` if
-            peerd's chart is a subchart named `infra`. It is empty if the chart is too old to provide the path.
-        image: peerd's own image, or None if the chart is too old to provide it.
+            peerd's chart is a subchart named `infra`.
+        image: peerd's own image, if it is known.
     """
 
     name: str
@@ -46,12 +46,10 @@ class HelmRelease:
     @classmethod
     def of(cls, environ: Mapping[str, str]) -> Self | None:
         """Return the release that the chart names in the pod's environment, or None if peerd runs without the chart."""
-        name = environ.get("HELM_RELEASE_NAME")
-        if not name:
-            return None
-        path = environ.get("HELM_VALUES_PATH")
-        namespace = environ.get("HELM_RELEASE_NAMESPACE", "default")
-        return cls(name, namespace, tuple(path.split("/")) if path else (), environ.get("POD_IMAGE"))
+        match environ:
+            case {"HELM_RELEASE_NAME": name, "HELM_RELEASE_NAMESPACE": namespace, "HELM_VALUES_PATH": path}:
+                return cls(name, namespace, tuple(path.split("/")), environ.get("POD_IMAGE"))
+        return None
 
 
 def worded(finding: Finding, release: HelmRelease | None) -> Finding:
@@ -84,10 +82,8 @@ def remedy(additions: Iterable[Addition], settings: Settings, release: HelmRelea
         return None
     if release is None:
         return _options(lists)
-    owner = "the release" if release.values_path else "peerd's own chart in the release"
-    # A comment comes first, because the commands of 0.5.0 indent only the first line.
     return (
-        f"# Values of {owner} {release.name} (namespace {release.namespace}). Each list replaces the current one.\n"
+        f"# Values of the release {release.name} (namespace {release.namespace}). Each list replaces the current one.\n"
         "# This widens access: all clients can reach the added hosts through peerd, even at private addresses.\n"
         + yaml.safe_dump(_values(lists, release)).rstrip()
     )
@@ -126,7 +122,7 @@ def _options(lists: Mapping[str, list[str]]) -> str:
 def _values(lists: Mapping[str, list[str]], release: HelmRelease) -> dict[str, Any]:
     values: dict[str, Any] = {}
     for option, items in lists.items():
-        *parents, name = (*(release.values_path or ("peerd",)), *str(HELM_VALUES[option]).split("."))
+        *parents, name = (*release.values_path, *str(HELM_VALUES[option]).split("."))
         table = values
         for key in parents:
             table = table.setdefault(key, {})

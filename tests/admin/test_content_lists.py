@@ -17,7 +17,7 @@ from app.peer_rpc.documents import (
     ItemsRequest,
     NodeItems,
 )
-from app.peer_rpc.nodes import NODES_AT_ONCE, UnknownToNode
+from app.peer_rpc.nodes import NODES_AT_ONCE
 from tests.admin.other_nodes import FakeOtherNodes
 from tests.support.virtual_time import in_virtual_time
 
@@ -119,7 +119,7 @@ class Thousand(FakeOtherNodes):
         self.requested = self.running = self.running_max = 0
 
     def live(self) -> dict[str, str]:
-        names = ["silent", "refusing", "full", "by-digest", "home", *(f"old-{number}" for number in range(20))]
+        names = ["silent", "full", "by-digest", "home", *(f"refusing-{number}" for number in range(21))]
         return dict.fromkeys((*names, *(f"partial-{number}" for number in range(974))), "")
 
     async def items(self, name: str, request: ItemsRequest) -> NodeItems:
@@ -128,12 +128,10 @@ class Thousand(FakeOtherNodes):
         self.running_max = max(self.running_max, self.running)
         await asyncio.sleep(3600 if name == "silent" else 0)
         self.running -= 1
-        if name == "refusing":
+        if name.startswith("refusing"):
             raise SourceUnavailable("refused")
         answers = {"full": listed(item("r/a:1"), total=5000), "by-digest": listed(item("r/a@d"))}
         answers["home"] = listed(item(None).model_copy(update={"kind": "blob", "id": "layer"}))
-        if name.startswith("old"):
-            raise UnknownToNode("404")
         return answers.get(name, listed(item(None, 5)))
 
 
@@ -152,8 +150,7 @@ async def test_thousand_nodes(monkeypatch: pytest.MonkeyPatch) -> None:
         ("r/a:latest", 977, 3, 10),
     ]
     assert [(one.reason, one.count, len(one.names)) for one in found.missing] == [
-        ("no_answer", 3, 3),
-        ("older_version", 20, 10),
+        ("no_answer", 23, 10),
         ("truncated", 1, 1),
     ]
     assert others.requested <= CLUSTER_ITEMS_MAX

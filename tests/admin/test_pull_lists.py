@@ -15,7 +15,6 @@ from app.errors import SourceUnavailable
 from app.observability.content_labels import Labels
 from app.observability.formats import Label
 from app.peer_rpc.documents import NodePulls, PullsRequest
-from app.peer_rpc.nodes import UnknownToNode
 from app.pull_tracker.record import Bytes, Pull
 from tests.admin.other_nodes import FakeOtherNodes
 
@@ -74,11 +73,11 @@ def test_names_for_another_node(node: PullLists, asked: PullsRequest, shown: set
 async def test_newest_pulls_of_all_nodes(monkeypatch: pytest.MonkeyPatch) -> None:
     class Others(FakeOtherNodes):
         def live(self) -> dict[str, str]:
-            return dict.fromkeys(("busy", "quiet", "older", "refusing"), "")
+            return dict.fromkeys(("busy", "quiet", "refusing"), "")
 
         async def pulls(self, name: str, request: PullsRequest) -> NodePulls:
-            if name in ("older", "refusing"):
-                raise UnknownToNode if name == "older" else SourceUnavailable
+            if name == "refusing":
+                raise SourceUnavailable
             return lists(first_at=200.0 if name == "busy" else 10.0).for_other_node(request)
 
     monkeypatch.setattr(pulls_module, "CLUSTER_PULLS_MAX", 10)
@@ -86,13 +85,11 @@ async def test_newest_pulls_of_all_nodes(monkeypatch: pytest.MonkeyPatch) -> Non
     assert ([one.node for one in listed.pulls], listed.nodes) == (["busy", "busy", "me", "me"], 3)
     assert {one.reason: one.names for one in listed.missing} == {
         "no_answer": ["failed", "refusing"],
-        "older_version": ["older"],
         "truncated": ["busy"],
     }
 
 
-def test_older_nodes_and_commands_know_the_kind_of_a_wait_for_cpu_time() -> None:
-    """They reject a whole list if one pull has another kind."""
+def test_wait_for_cpu_time_is_listed_as_a_limit() -> None:
     pull = Pull(image=PUBLIC, registry="r.test", began_at=0, bytes=Bytes(), waited_for=CPU, waited_seconds=2)
     sent = pulls_module._document(pull, "me", None).model_dump()["waited_for"]
     assert sent == {"kind": "limit", "name": "CPU time", "seconds": 2}

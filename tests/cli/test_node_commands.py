@@ -17,8 +17,15 @@ PREHEAT = {
     "started_at": "2025-06-01T08:00:00Z",
     "finished_at": None,
     "nodes": [
-        {"name": "node-a", "state": "running", "done_bytes": 1024, "total_bytes": 2048, "error": None},
-        {"name": "node-b", "state": "waiting", "done_bytes": 0, "total_bytes": None, "error": None},
+        {
+            "name": "node-a",
+            "state": "running",
+            "done_bytes": 1024,
+            "total_bytes": 2048,
+            "error": None,
+            "left_out": None,
+        },
+        {"name": "node-b", "state": "waiting", "done_bytes": 0, "total_bytes": None, "error": None, "left_out": None},
     ],
 }
 
@@ -35,6 +42,7 @@ def node(api_node: Any, monkeypatch: pytest.MonkeyPatch) -> Any:
     monkeypatch.setenv("COLUMNS", "140")  # Wide enough for cells without line breaks.
     for name in ("status", "members", "transfers"):
         api_node.answers(f"GET /api/v1/{name}", json.dumps(example(f"/api/v1/{name}")))
+    api_node.answers("GET /api/v1/goals", json.dumps({"goals": [], "unanswered": [], "faults": []}))
     return api_node
 
 
@@ -122,7 +130,7 @@ def test_unexpected_response_suggests_another_version(api_node: Any, peerd: Peer
 
 
 def purge_response(**changes: Any) -> str:
-    nodes = [{"name": "node-a", "forgotten_bytes": 17, "forgotten_contents": 1, "error": None}]
+    nodes = [{"name": "node-a", "forgotten_bytes": 17, "forgotten_contents": 1, "kept": False, "error": None}]
     return json.dumps({"target": "x", "forgotten_bytes": 17, "forgotten_contents": 1, "nodes": nodes} | changes)
 
 
@@ -179,7 +187,7 @@ def test_purge_error_names_the_option_for_all_nodes(api_node: Any, peerd: Peerd)
 
 def test_purge_shows_which_nodes_had_the_content(api_node: Any, peerd: Peerd) -> None:
     nodes = [
-        {"name": name, "forgotten_bytes": 17 * count, "forgotten_contents": count, "error": None}
+        {"name": name, "forgotten_bytes": 17 * count, "forgotten_contents": count, "kept": False, "error": None}
         for name, count in (("node-a", 0), ("node-b", 1))
     ]
     api_node.answers(f"DELETE /api/v1/contents/{DIGEST}?all_nodes=true", purge_response(nodes=nodes))
@@ -192,13 +200,19 @@ def test_purge_shows_which_nodes_had_the_content(api_node: Any, peerd: Peerd) ->
 def test_purge_breaks_no_name_in_a_pipe(api_node: Any, peerd: Peerd, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("COLUMNS", "40")
     name = "ip-10-0-0-7.eu-central-1.compute.internal"
-    nodes = [{"name": name, "forgotten_bytes": 17, "forgotten_contents": 1, "error": None}]
+    nodes = [{"name": name, "forgotten_bytes": 17, "forgotten_contents": 1, "kept": False, "error": None}]
     api_node.answers(f"DELETE /api/v1/contents/{DIGEST}?all_nodes=true", purge_response(nodes=nodes))
     assert name in peerd("purge", "--node", api_node.url, "--all-nodes", DIGEST).stdout
 
 
 def test_purge_with_an_unreachable_node_exits_with_1(api_node: Any, peerd: Peerd) -> None:
-    unreachable_node = {"name": "node-b", "forgotten_bytes": 0, "forgotten_contents": 0, "error": "did not answer"}
+    unreachable_node = {
+        "name": "node-b",
+        "forgotten_bytes": 0,
+        "forgotten_contents": 0,
+        "kept": False,
+        "error": "did not answer",
+    }
     api_node.answers(f"DELETE /api/v1/contents/{DIGEST}?all_nodes=true", purge_response(nodes=[unreachable_node]))
     assert "node-b" in peerd("purge", "--node", api_node.url, "--all-nodes", DIGEST).error(1)
 
@@ -216,7 +230,12 @@ def test_preheat_waits_for_all_nodes(api_node: Any, peerd: Peerd) -> None:
     assert "node-a: finished, 2.0 KiB" in result.stderr
     method, body = api_node.requests[0]
     assert method == "POST /api/v1/preheat"
-    assert json.loads(body) == {"references": ["docker.io/library/app:v1", "http://h/f"], "nodes": 2}
+    assert json.loads(body) == {
+        "references": ["docker.io/library/app:v1", "http://h/f"],
+        "nodes": 2,
+        "include": [],
+        "exclude": [],
+    }
     assert len(api_node.requests) == 3
 
 
@@ -243,12 +262,14 @@ def test_doctor_finds_the_node_by_its_options(
 
 
 @pytest.mark.parametrize("options", [(), ("--json",)])
-@pytest.mark.parametrize(("reason", "code"), [("no_answer", 1), ("older_version", 0)])
+@pytest.mark.parametrize(("reason", "code"), [("no_answer", 1), ("truncated", 0)])
 def test_ls_names_every_node_that_it_leaves_out(
     node: Any, peerd: Peerd, options: tuple[str, ...], reason: str, code: int
 ) -> None:
     me, *_ = example("/api/v1/members")["members"]
-    node.answers("GET /api/v1/members", json.dumps({"members": [me, me | {"name": "node-x", "state": "left"}]}))
+    node.answers(
+        "GET /api/v1/members", json.dumps({"members": [me, me | {"name": "node-x", "state": "left"}], "not_joined": []})
+    )
     missing = [{"reason": reason, "count": 3, "names": ["node-y"]}]
     listed = example("/api/v1/items") | {"missing": missing}
     node.answers("GET /api/v1/items?all_nodes=true&limit=1000", json.dumps(listed))

@@ -10,7 +10,7 @@ from unittest.mock import Mock, patch
 
 import pytest
 
-from app.api.models import Cache
+from app.api.models import Cache, Report
 from app.api_client.node import NodeClient, NodeUnreachable, NotPeerd
 from app.containerd.config import ContainerdConfig, plugin_section
 from app.doctor import checks, disk
@@ -36,7 +36,17 @@ LISTENERS = (
 CERTIFICATE = ok("certificate", "/etc/peerd/node-a.crt for node-a.peerd, until 2026-12-26")
 TLS = {"tls_ca": Path("ca.crt"), "tls_cert": Path("/etc/peerd/node-a.crt"), "tls_key": Path("node-a.key")}
 SETTINGS = load_settings({"node_name": "node-a", "advertise_host": "127.0.0.1", "cache_min_free": "0"}, {})
-CACHE = {"free_bytes": 50 << 30, "used_bytes": 4 << 30, "quota_bytes": 10 << 30, "contents": 0, "chunks": 0}
+CACHE = Cache(
+    used_bytes=4 << 30,
+    quota_bytes=10 << 30,
+    limit_bytes=10 << 30,
+    min_free_bytes=0,
+    dir="/var/lib/peerd",
+    free_bytes=50 << 30,
+    contents=0,
+    chunks=0,
+)
+NO_FINDINGS = Report(nodes=1, findings=[], unknown=[], remedy=None)
 
 
 def read_golden() -> dict[str, list[str]]:
@@ -55,7 +65,10 @@ def report(**faults: Any) -> list[str]:
     node.doors.http = "127.0.0.1:30000"
     members = SimpleNamespace(alive=given("alive", 3), failed=given("failed", 0))
     status = SimpleNamespace(
-        node=node, members=members, report=given("observed", None), cache=Cache(**CACHE | given("disk", {}))
+        node=node,
+        members=members,
+        report=given("observed", NO_FINDINGS),
+        cache=CACHE.model_copy(update=given("disk", {})),
     )
     settings = SETTINGS.model_copy(update=given("tls", TLS))
     files = Mock(access=Mock(return_value=False), statvfs=Mock(side_effect=OSError))

@@ -15,7 +15,6 @@ from app.doctor.neighbours import FAILURES_MIN, fault_of, neighbours_of
 from app.errors import SourceError
 from app.peer_rpc.calls import HEALTH
 from app.peer_rpc.documents import Document, HealthProbe
-from app.peer_rpc.nodes import UnknownToNode
 from app.server.certificates import Certificates
 from app.swarm.client.peer_client import NotConnected, PeerClient, PeerUnreachable
 from peerd_gossip import Member, MemberState
@@ -69,13 +68,6 @@ async def test_node_between_two_unreachable_ones_is_not_named() -> None:
     network = Network("abcdef")
     network.at_peer_port = lambda _, other: NotConnected() if other in "bd" else None
     assert await network.findings_after(LASTING) == [f"node b: {CLOSED} [abc]", f"node d: {CLOSED} [cde]"]
-
-
-@in_virtual_time
-async def test_older_neighbour_has_answered() -> None:
-    network = Network("abc")
-    network.at_peer_port = lambda *_: UnknownToNode()
-    assert await network.findings_after(LASTING) == []
 
 
 @in_virtual_time
@@ -133,7 +125,7 @@ async def test_node_without_peers(listed: str, expected: list[str]) -> None:
     assert await network.findings_after(JOINING_SECONDS + 1) == expected
 
 
-def test_probe_is_larger_than_a_jumbo_frame_and_older_nodes_accept_it() -> None:
+def test_probe_is_larger_than_a_jumbo_frame_and_is_a_valid_request() -> None:
     assert len(HealthProbe().to_json()) > 9000
     assert HEALTH.request.from_json(HealthProbe().to_json()) == Document()
 

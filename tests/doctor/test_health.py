@@ -1,4 +1,4 @@
-"""A running node's report about other nodes that are older, silent or unreachable."""
+"""A running node's report about other nodes that are silent or unreachable."""
 
 import asyncio
 import itertools
@@ -15,10 +15,9 @@ from app.doctor import bypass_causes, cluster, health
 from app.doctor.dns import WatchedDns
 from app.doctor.finding import warning
 from app.doctor.health import Health
-from app.errors import Unobtainable, UpstreamUnresolved, UpstreamUntrusted
+from app.errors import SourceUnavailable, Unobtainable, UpstreamUnresolved, UpstreamUntrusted
 from app.observability.metrics import FINDING_KINDS, Metrics
 from app.peer_rpc.documents import NodeHealth
-from app.peer_rpc.nodes import UnknownToNode
 from app.pull_tracker.record import Bytes, Pull
 from app.settings import load_settings
 from app.swarm.client.peer_client import NotConnected
@@ -27,14 +26,14 @@ from peerd_gossip import Member, MemberState
 
 
 class Others:
-    """The node `a` is older, `c` has a finding, `d` does not respond in time, and `e` is unreachable."""
+    """The node `a` does not respond in time, `c` has a finding, `d` responds with an error, and `e` is unreachable."""
 
     def live(self) -> dict[str, str]:
         return dict.fromkeys("acde", "")
 
     async def ask_all(self, names: Iterable[str], *_: object) -> tuple[dict[str, Any], dict[str, Any]]:
         sent = NodeHealth((warning("r.test", "bypassed", "repair it").to_api([]),), {"b": "certificate"})
-        errors = {"a": UnknownToNode(), "e": NotConnected()}
+        errors = {"d": SourceUnavailable(), "e": NotConnected()}
         answers = {"c": NodeHealth.from_json(sent.to_json())} if "c" in names else {}
         return answers, {name: error for name, error in errors.items() if name in names}
 
@@ -95,8 +94,8 @@ async def test_nodes_without_a_report_are_unknown(node: Health) -> None:
     assert [(one.subject, one.nodes) for one in report.findings] == [("r.test", ["c"])]
     assert report.nodes == 2
     assert {one.nodes[0]: one.why for one in report.unknown} == {
-        "a": "its version of peerd reports no findings",
-        "d": "it did not respond in time",
+        "a": "it did not respond in time",
+        "d": "its peer port is open, but requests stall",
         "e": "connections to its peer port fail",
         "f": "it has left the cluster without a shutdown",
     }

@@ -19,7 +19,7 @@ class Others:
         self._answer = NodePulls([], uptime_seconds)
 
     def live(self) -> dict[str, str]:
-        return {"older": "", "a": ""}
+        return {"silent": "", "a": ""}
 
     async def ask_all(self, *_: object) -> tuple[dict[str, NodePulls], dict[str, Any]]:
         return {"a": self._answer}, {}

@@ -114,17 +114,23 @@ def test_disk_space_is_read_without_a_cache_folder(tmp_path: Path) -> None:
     assert seen.endswith(f"GiB free on its disk; the cache uses 0.0 MiB of 1024000.0 GiB and leaves {reserve} free")
 
 
+def cache_status(folder: Path) -> Cache:
+    """What a running node reports about an empty cache on a disk with 3 GiB free."""
+    sizes = {"used_bytes": 0, "quota_bytes": 1, "limit_bytes": 1, "min_free_bytes": 0, "free_bytes": 3 << 30}
+    return Cache(dir=str(folder), contents=0, chunks=0, **sizes)
+
+
 def test_cache_folder_of_another_user(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """An administrator may run the command without root."""
     monkeypatch.setattr(os, "access", lambda _, mode: mode != os.W_OK)
-    running = Cache(used_bytes=0, quota_bytes=1, contents=0, chunks=0)
+    running = cache_status(tmp_path)
     options = settings(cache_dir=tmp_path)
     assert check_disk(options, None).seen == f"{tmp_path} cannot be written to by this user"
     assert check_disk(options, running).verdict is Severity.OK, "the running node can write to it"
 
 
 def test_running_node_reports_its_own_disk(tmp_path: Path) -> None:
-    cache = Cache(used_bytes=1, quota_bytes=2, dir="/data/elsewhere", free_bytes=3 << 30, contents=0, chunks=0)
+    cache = cache_status(Path("/data/elsewhere"))
     assert check_disk(settings(cache_dir=tmp_path), cache).seen.startswith("/data/elsewhere has 3.0 GiB free")
 
 

@@ -2,10 +2,8 @@
 
 from dataclasses import replace
 
-import pytest
 import yaml
 
-from app.cli.findings import show_remedy
 from app.doctor.finding import Addition, Finding, Severity, failed, warning
 from app.doctor.helm_advice import HelmRelease, remedy, worded
 from app.doctor.report import report_of
@@ -22,7 +20,7 @@ def unmirrored(registry: str) -> Finding:
 def test_equal_findings_are_merged_with_one_remedy() -> None:
     broken = failed("config_path", "not set", None)
     by_node = {"b": [unmirrored("x.test"), unmirrored("y.test"), broken], "a": [unmirrored("x.test")], "c": []}
-    report = report_of(by_node, {"e": "older", "d": "older"}, SETTINGS, None)
+    report = report_of(by_node, {"e": "silent", "d": "silent"}, SETTINGS, None)
     assert [(one.subject, one.size_bytes, one.nodes) for one in report.findings] == [
         ("config_path", 0, ["b"]),
         ("x.test", 20, ["a", "b"]),
@@ -46,18 +44,12 @@ def test_values_keep_the_present_items_and_say_that_they_widen_access() -> None:
     hosts = ["docker.io", "http://plain.test:5000", "[fd00::1]:5000"]
     assert yaml.safe_load(text) == {"peerd": {"hosts": hosts, "upstream": {"allow": ["*.example", odd]}}}
     assert "widens access" in text
-    assert yaml.safe_load(f"  {text}") == yaml.safe_load(text), "as the commands of 0.5.0 print it"
 
 
-def test_values_under_an_older_chart_are_those_of_peerds_own_chart() -> None:
-    text = str(remedy([Addition("hosts", "x.test")], SETTINGS, HelmRelease.of({"HELM_RELEASE_NAME": "platform"})))
-    assert text.startswith("# Values of peerd's own chart in the release platform ")
-    assert list(yaml.safe_load(text)["peerd"]) == ["hosts"]
-
-
-def test_command_of_an_older_node_is_not_shown(capsys: pytest.CaptureFixture[str]) -> None:
-    show_remedy('helm upgrade platform "${CHART:-./deploy/helm}" --version 0.5.0 --reset-then-reuse-values')
-    assert capsys.readouterr().out == ""
+def test_release_is_read_from_the_environment() -> None:
+    environ = {"HELM_RELEASE_NAME": "platform", "HELM_RELEASE_NAMESPACE": "tools", "HELM_VALUES_PATH": "infra/peerd"}
+    assert HelmRelease.of(environ | {"POD_IMAGE": "p:1"}) == HelmRelease("platform", "tools", ("infra", "peerd"), "p:1")
+    assert HelmRelease.of({}) is None
 
 
 def test_advice_names_helm_values_under_the_chart_except_in_commands() -> None:

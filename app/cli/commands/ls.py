@@ -27,7 +27,6 @@ from app.errors import Unobtainable
 
 _MISSING = {
     "no_answer": "the list is incomplete, because these nodes did not answer",
-    "older_version": "Not included, because of an older version of peerd",
     "truncated": "Included only with what was read most recently",
 }
 
@@ -65,7 +64,7 @@ def command(
     """
     recognise(node)
     listed = api.items(node, all_nodes=cluster, limit=limit, image=image or None, key=key)
-    goals = (None if image else api.goals(node)) or GoalList(goals=[], unanswered=[], faults=[])
+    goals = GoalList(goals=[], unanswered=[], faults=[]) if image else api.goals(node)
     if as_json:
         more = goals.model_dump(mode="json", include={"goals"}) if goals.goals else {}
         fields = listed.model_dump(mode="json", exclude=None if image else {"holders"})

@@ -22,7 +22,6 @@ from app.errors import Unobtainable
 
 _MISSING = {
     "no_answer": "no answer",
-    "older_version": "its version of peerd records no pulls",
     "truncated": "only its latest pulls are included",
 }
 _SOURCES = {"present": "there already", "peer": "peers"}

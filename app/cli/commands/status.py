@@ -44,9 +44,8 @@ def command(*, node: NodeClient, cluster: bool, as_json: bool) -> None:
         documents = {"status": status, "members": members, "transfers": transfers}
         click.echo(json.dumps({name: one.model_dump(mode="json") for name, one in documents.items()}, indent=2))
         return
-    if status.report is not None:
-        show_report(status.report, names_nodes=False)
-        click.echo()
+    show_report(status.report, names_nodes=False)
+    click.echo()
     console = new_console()
     for part in (_node_table(status), _bytes_table(status), _members_table(members), _transfers_table(transfers)):
         console.print(part)
@@ -56,7 +55,7 @@ def _show_cluster(savings: Savings, report: Report, *, as_json: bool) -> None:
     if as_json:
         click.echo(json.dumps({**savings.model_dump(mode="json"), "report": report.model_dump(mode="json")}, indent=2))
     else:
-        delivered = savings.served_bytes if savings.delivered_bytes is None else savings.delivered_bytes
+        delivered = savings.delivered_bytes
         saved = delivered - savings.upstream_bytes
         share = share_text(saved, delivered) if saved >= 0 else "nothing: clients have read less than that"
         click.echo(
@@ -64,7 +63,7 @@ def _show_cluster(savings: Savings, report: Report, *, as_json: bool) -> None:
             f"to clients     {bytes_text(delivered)}\n"
             f"from upstream  {bytes_text(savings.upstream_bytes)}\n"
             f"saved          {share}\n"
-            f"bypassed       {'unknown' if savings.bypassed_bytes is None else bytes_text(savings.bypassed_bytes)}"
+            f"bypassed       {bytes_text(savings.bypassed_bytes)}"
         )
         if savings.unused_prepared_bytes:
             click.echo(
@@ -94,21 +93,20 @@ def _node_table(status: Status) -> Table:
         f"({share_text(cache.used_bytes, cache.quota_bytes)}), {cache.contents} "
         + ("blob or file" if cache.contents == 1 else "blobs and files"),
     )
-    if cache.limit_bytes is not None and cache.limit_bytes < cache.quota_bytes:
+    if cache.limit_bytes < cache.quota_bytes:
         table.add_row(
             "disk",
             f"has room for a cache of {bytes_text(cache.limit_bytes)}; "
-            f"--cache-min-free is {bytes_text(cache.min_free_bytes or 0)}",
+            f"--cache-min-free is {bytes_text(cache.min_free_bytes)}",
         )
-    if status.containerd is not None and status.containerd.blobs:
+    if status.containerd.blobs:
         stored = status.containerd
         table.add_row("in containerd", f"{bytes_text(stored.size_bytes)}, {counted(stored.blobs, 'blob')}")
-    if "containerd_asked_at" in node.model_fields_set:  # Older nodes do not report this.
-        last_request = node.containerd_asked_at
-        seconds = max(0.0, (datetime.now(UTC) - last_request).total_seconds()) if last_request else 0.0
-        table.add_row(
-            "containerd", f"asked {seconds_text(seconds)} ago" if last_request else "has not asked since the start"
-        )
+    if last_request := node.containerd_asked_at:
+        seconds = max(0.0, (datetime.now(UTC) - last_request).total_seconds())
+        table.add_row("containerd", f"asked {seconds_text(seconds)} ago")
+    else:
+        table.add_row("containerd", "has not asked since the start")
     saved = status.saved_upstream_bytes
     table.add_row(
         "upstream",
@@ -125,15 +123,13 @@ def _bytes_table(status: Status) -> Table:
     for source, count in served.items():
         table.add_row(f"to clients from {source}", bytes_text(count), share_text(count, sum(served.values())))
     table.add_section()
-    if status.balance is not None:
-        balance = status.balance
-        prepared = balance.delivered - sum(served.values()) if balance.prepared is None else balance.prepared
-        table.add_row("unpacked before a pull", bytes_text(prepared), "")
-        if balance.unused_prepared:
-            table.add_row("unpacked, and not pulled", bytes_text(balance.unused_prepared), "")
-        if balance.repeated:
-            table.add_row("sent to containerd twice", bytes_text(balance.repeated), "")
-        table.add_row("pulled without peerd", bytes_text(balance.bypassed), "")
+    balance = status.balance
+    table.add_row("unpacked before a pull", bytes_text(balance.prepared), "")
+    if balance.unused_prepared:
+        table.add_row("unpacked, and not pulled", bytes_text(balance.unused_prepared), "")
+    if balance.repeated:
+        table.add_row("sent to containerd twice", bytes_text(balance.repeated), "")
+    table.add_row("pulled without peerd", bytes_text(balance.bypassed), "")
     table.add_row("received from peers", bytes_text(status.bytes.received.peer), "")
     table.add_row("received from upstream", bytes_text(status.bytes.received.upstream), "")
     table.add_row("sent to peers", bytes_text(status.bytes.uploaded), "")
@@ -154,7 +150,7 @@ def _members_table(members: MemberList) -> Table:
             str(member.keys),
             "-" if trip is None else f"{trip * 1000:.1f} ms",
         )
-    for address in members.not_joined or ():
+    for address in members.not_joined:
         table.add_row(address, "[red]not joined[/]")
     return table
 

@@ -13,7 +13,7 @@ from rich.markup import escape
 
 from app.api.models import GoalList
 from app.api_client import api
-from app.api_client.node import NodeClient, NodeUnreachable, recognise
+from app.api_client.node import NodeClient, recognise
 from app.cli.node_option import node_option
 from app.cli.options import ExampleCommand, parsed_by
 from app.cli.texts import client_group_text, name_text, remarks
@@ -72,11 +72,8 @@ def _poll(node: NodeClient, names: list[str], deadline: float, bar: rich.progres
     tasks = {name: bar.add_task(escape(name), total=None, nodes="") for name in names}
     unready_at = time.monotonic()
     while True:
-        states: dict[str, GoalList] = {}
-        for name in names:
-            if (found := api.goals(node, name)) is None:
-                raise NodeUnreachable(f"{node.url} runs an older version of peerd, which keeps and prepares nothing")
-            found = states.setdefault(name, found)
+        states = {name: api.goals(node, name) for name in names}
+        for name, found in states.items():
             total = sum((goal.size_bytes or 0) * goal.wanted_nodes for goal in found.goals)
             done = sum(goal.done_bytes for goal in found.goals)
             bar.update(tasks[name], completed=done, total=total or None, nodes=_nodes(found))
