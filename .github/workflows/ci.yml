@@ -40,7 +40,7 @@ jobs:
       - run: apt-get update && apt-get install --yes --no-install-recommends bzip2 mmdebstrap python3-venv qemu-user-static
       - uses: actions/checkout@v4
         with:
-          fetch-depth: 0 # Some tests run earlier releases.
+          fetch-depth: 0 # The tests of upgrades run the last release.
           persist-credentials: false
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - uses: mamba-org/setup-micromamba@v2

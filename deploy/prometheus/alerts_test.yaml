@@ -156,22 +156,20 @@ tests:
   - name: too much from upstream
     interval: 1m
     input_series:
-      - { series: 'peerd_received_bytes_total{job="peerd",source="upstream"}', values: 0+150000000x90 }
-      - { series: 'peerd_received_bytes_total{job="peerd",source="peer"}', values: 0+50000000x90 }
-      - { series: 'peerd_served_bytes_total{job="peerd",source="upstream"}', values: 0+150000000x90 }
-      - { series: 'peerd_served_bytes_total{job="peerd",source="peer"}', values: 0+50000000x90 }
+      - { series: 'peerd_upstream_bytes_total{job="peerd"}', values: 0+150000000x90 }
+      - { series: 'peerd_delivered_bytes_total{job="peerd"}', values: 0+200000000x90 }
       - { series: 'peerd_members{job="peerd",instance="a",state="alive"}', values: 4x90 }
       - { series: 'peerd_members{job="peerd",instance="b",state="alive"}', values: 4x90 }
       - { series: 'peerd_members{job="peerd",instance="c",state="alive"}', values: 4x90 }
       # Shared well.
-      - { series: 'peerd_received_bytes_total{job="peerd-well",source="upstream"}', values: 0+150000000x90 }
-      - { series: 'peerd_served_bytes_total{job="peerd-well",source="peer"}', values: 0+600000000x90 }
+      - { series: 'peerd_upstream_bytes_total{job="peerd-well"}', values: 0+150000000x90 }
+      - { series: 'peerd_delivered_bytes_total{job="peerd-well"}', values: 0+600000000x90 }
       - { series: 'peerd_members{job="peerd-well",instance="a",state="alive"}', values: 3x90 }
       - { series: 'peerd_members{job="peerd-well",instance="b",state="alive"}', values: 3x90 }
       - { series: 'peerd_members{job="peerd-well",instance="c",state="alive"}', values: 3x90 }
       # Two nodes: nobody to share with but one.
-      - { series: 'peerd_received_bytes_total{job="peerd-pair",source="upstream"}', values: 0+150000000x90 }
-      - { series: 'peerd_served_bytes_total{job="peerd-pair",source="upstream"}', values: 0+150000000x90 }
+      - { series: 'peerd_upstream_bytes_total{job="peerd-pair"}', values: 0+150000000x90 }
+      - { series: 'peerd_delivered_bytes_total{job="peerd-pair"}', values: 0+150000000x90 }
       - { series: 'peerd_members{job="peerd-pair",instance="a",state="alive"}', values: 2x90 }
       - { series: 'peerd_members{job="peerd-pair",instance="b",state="alive"}', values: 2x90 }
     alert_rule_test:
@@ -495,6 +493,8 @@ tests:
       - { series: 'peerd_certificate_expiry_timestamp_seconds{job="peerd",instance="well"}', values: 31536000x30 }
       - { series: 'peerd_certificate_expiry_timestamp_seconds{job="peerd",instance="alone"}', values: 0x30 }
       - { series: 'peerd_certificate_lifetime_seconds{job="peerd",instance="soon"}', values: 31536000x30 }
+      - { series: 'peerd_certificate_lifetime_seconds{job="peerd",instance="sooner"}', values: 31536000x30 }
+      - { series: 'peerd_certificate_lifetime_seconds{job="peerd",instance="well"}', values: 31536000x30 }
       - { series: 'peerd_certificate_expiry_timestamp_seconds{job="peerd",instance="daily"}', values: 28800x30 }
       - { series: 'peerd_certificate_lifetime_seconds{job="peerd",instance="daily"}', values: 86400x30 }
     alert_rule_test:

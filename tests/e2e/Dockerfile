@@ -24,7 +24,7 @@ ENTRYPOINT ["/bin/sleep", "86400"]
 FROM peerd:e2e AS current
 COPY ca.pem /etc/ssl/certs/ca-certificates.crt
 
-# An earlier release, on today's Python packages.
+# The last release, on today's Python packages.
 FROM peerd:e2e AS release
 COPY --chown=65532 release /opt/release
 RUN python3 -m compileall -q /opt/release

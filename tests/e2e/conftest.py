@@ -12,7 +12,7 @@ from tests.e2e import programs
 from tests.e2e.cluster import Cluster
 from tests.e2e.control_plane import ControlPlane
 from tests.e2e.images import build_images
-from tests.e2e.installation import FIRST_RELEASE, LAST_RELEASE, Installation
+from tests.e2e.installation import LAST_RELEASE, Installation
 from tests.e2e.upstreams import Upstreams
 from tests.support.releases import Release
 from tests.upstream.certificates import Authority
@@ -38,7 +38,7 @@ def authority(tmp_path_factory: pytest.TempPathFactory) -> Authority:
 @pytest.fixture(scope="session")
 def images(tmp_path_factory: pytest.TempPathFactory, authority: Authority) -> Path:
     folder = tmp_path_factory.mktemp("images")
-    build_images(folder, authority.ca, (FIRST_RELEASE, LAST_RELEASE))
+    build_images(folder, authority.ca, LAST_RELEASE)
     return folder
 
 

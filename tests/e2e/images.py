@@ -1,7 +1,6 @@
 """Builds peerd's image from its Dockerfile, and the other images that the scenarios need."""
 
 import shutil
-from collections.abc import Iterable
 from dataclasses import replace
 from pathlib import Path
 
@@ -26,7 +25,7 @@ def image_of_release(release: Release) -> str:
     return f"registry.example/peerd:released-{release.version}"
 
 
-def build_images(folder: Path, ca: Path, releases: Iterable[Release]) -> None:
+def build_images(folder: Path, ca: Path, release: Release) -> None:
     """Write a registry's storage to `folder`/data, and MACHINE_IMAGE next to it."""
     context = folder / "context"
     context.mkdir()
@@ -53,8 +52,6 @@ def build_images(folder: Path, ca: Path, releases: Iterable[Release]) -> None:
         push("pause", PAUSE)
         for name in CLIENTS:
             push("clients", name)
-        for release in releases:
-            shutil.copytree(release.tree, context / "release", ignore=shutil.ignore_patterns("__pycache__"))
-            push("release", image_of_release(release))
-            shutil.rmtree(context / "release")
+        shutil.copytree(release.tree, context / "release", ignore=shutil.ignore_patterns("__pycache__"))
+        push("release", image_of_release(release))
         daemon.docker("save", f"--output={folder / MACHINE_IMAGE}", CURRENT, PAUSE)

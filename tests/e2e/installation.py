@@ -11,7 +11,7 @@ from tests.helm.chart import CHART, PRODUCTION, PRODUCTION_FILE, Document
 from tests.support.releases import RELEASES, Release
 from tests.support.wire import Wire
 
-FIRST_RELEASE, *_, LAST_RELEASE = RELEASES.values()
+*_, LAST_RELEASE = RELEASES.values()
 TAINT = PRODUCTION["peerd"]["startupTaint"]["key"]
 PORT = 30000
 ALL_AT_ONCE = "--set peerd.maxUnavailable=100%"

@@ -1,4 +1,4 @@
-"""Upgrades from earlier releases, and the way back."""
+"""The upgrade from the last release, and the way back."""
 
 import itertools
 from collections.abc import Callable
@@ -7,10 +7,9 @@ from concurrent.futures import ThreadPoolExecutor
 from tests.docs.markdown import Page
 from tests.e2e.cluster import Cluster
 from tests.e2e.images import CURRENT, image_of_release
-from tests.e2e.installation import ALL_AT_ONCE, FIRST_RELEASE, LAST_RELEASE, Installation
+from tests.e2e.installation import ALL_AT_ONCE, LAST_RELEASE, Installation
 from tests.e2e.pods import run_on, spec
 from tests.e2e.upstreams import MIB, Upstreams
-from tests.helm.chart import CHART
 
 _numbers = itertools.count()
 
@@ -52,16 +51,3 @@ def test_upgrade_rollback_and_uninstall(cluster: Cluster, peerd: Installation, u
     cluster.shell("helm uninstall peerd")
     assert [node.mirror_files() for node in cluster.nodes] == [{}] * 3
     run_on(cluster, cluster.nodes, spec(upstreams.push("quay.io/acme/afterwards:1").name))
-
-
-def test_first_release_and_this_one_form_one_cluster(cluster: Cluster, peerd: Installation) -> None:
-    """Their charts have different ports for Serf."""
-    peerd.install(release=FIRST_RELEASE)
-    peerd.chart = CHART
-    peerd.upgrade(f"--set peerd.image.ref={CURRENT}")
-    cluster.shell(
-        """kubectl -n peerd-ns patch daemonset peerd -p '{"spec": {"updateStrategy": {"type": "OnDelete"}}}'"""
-    )
-    cluster.wait_until(lambda: any(node.listens(5003) for node in cluster.nodes), "the first new pod")
-    peerd.wait_for_one_cluster()
-    assert any(node.listens(7946) for node in cluster.nodes), "the rollout is on hold"

@@ -16,7 +16,18 @@ from app import __version__
 from app.cli import main
 from app.keep.keep_list.entries import parse_list
 from app.settings import Settings, load_settings
-from tests.helm.chart import CHART, Document, environment, helm, peerd_of, render, serve_of, volumes
+from tests.helm.chart import (
+    CHART,
+    Document,
+    containers,
+    environment,
+    helm,
+    peerd_of,
+    pod_specs,
+    render,
+    serve_of,
+    volumes,
+)
 from tests.helm.conftest import Rendered
 from tests.helm.container import environment_in
 from tests.helm.values import MATRIX, NULL_VALUES
@@ -92,6 +103,25 @@ def test_null_removes_default() -> None:
     assert daemon_set["updateStrategy"]["rollingUpdate"] == {"maxSurge": 0, "maxUnavailable": 1}
     assert "tolerations" not in pod
     assert (environment(documents)["PEERD_DRAIN_TIMEOUT"], pod["terminationGracePeriodSeconds"]) == ("30s", 60)
+
+
+def test_null_removes_no_object_that_pods_depend_on() -> None:
+    taint = {"key": "example.com/peerd"}
+    nulls = {
+        "resourceQuota": None,
+        "serviceAccount": {"create": None},
+        "startupTaint": taint | {"timeoutSeconds": None},
+    }
+    without_random_secrets = {"tls": {"existingSecret": "my-ca"}, "membership": "dns"}
+    expected = render({"peerd": without_random_secrets | {"startupTaint": taint}})
+    assert render({"peerd": without_random_secrets | nulls}) == expected
+
+
+def test_helpers_have_no_resources_if_the_value_is_null() -> None:
+    values = {"helperResources": None, "startupTaint": {"key": "example.com/peerd"}}
+    pods = dict(pod_specs(render({"peerd": values}, "--is-upgrade")))
+    assert pods.pop("peerd-upgrade-check")["containers"][0]["resources"] == {"requests": {"cpu": "0", "memory": "0"}}
+    assert {name for name, pod in pods.items() if any("resources" in one for one in containers(pod))} == {"peerd"}
 
 
 def test_numeric_names_are_strings() -> None:

@@ -15,7 +15,6 @@ from tests.helm.chart import CHART, Document, environment, only, peerd_of, pod_s
 from tests.helm.conftest import Rendered
 from tests.helm.values import MATRIX
 from tests.support.commands import completed
-from tests.support.releases import RELEASES
 
 JOB = "peerd-upgrade-check"
 NEW_IMAGE = {"image": {"ref": "peerd:new"}}
@@ -44,6 +43,7 @@ def check_of(api: ApiServer, folder: Path, values: dict[str, Any]) -> Document |
         pytest.param(NEW_IMAGE | {"nodeSelector": {"peerd": "off"}}, False, id="emergency switch"),
         pytest.param({"image": {"ref": "peerd:earlier"}}, False, id="reverted commit"),
         pytest.param(NEW_IMAGE | {"upgradeCheck": {"timeoutSeconds": 0}}, False, id="turned off"),
+        pytest.param(NEW_IMAGE | {"upgradeCheck": None}, False, id="null"),
     ],
 )
 def test_only_what_is_new_is_checked(values: dict[str, Any], is_checked: bool, api: ApiServer, tmp_path: Path) -> None:
@@ -90,23 +90,20 @@ def test_valid_values_pass_without_their_files(values: str, rendered: Rendered) 
 
 @pytest.mark.system
 @pytest.mark.parametrize(
-    ("values", "version", "error"),
+    ("values", "error"),
     [
-        ({"hubAllow": ["10.0.0.0/99"]}, None, "is not a network"),
-        ({"extraArgs": ["--no-such-option"]}, None, "--no-such-option"),
-        ({"extraArgs": ["--config", "/in a volume/$peerd.yaml"]}, None, ""),
-        ({}, "0.6.0", ""),
+        ({"hubAllow": ["10.0.0.0/99"]}, "is not a network"),
+        ({"extraArgs": ["--no-such-option"]}, "--no-such-option"),
+        ({"extraArgs": ["--config", "/in a volume/$peerd.yaml"]}, ""),
     ],
 )
-def test_command(values: dict[str, Any], version: str | None, error: str, tmp_path: Path) -> None:
+def test_command(values: dict[str, Any], error: str, tmp_path: Path) -> None:
     documents = render({"peerd": values}, "--is-upgrade")
     job = only(documents, "Job", JOB)
     kubernetes_validate.validate(job, kubernetes_validate.latest_version(), strict=True)
     (container,) = job["spec"]["template"]["spec"]["containers"]
     assert container["env"] == serve_of(documents)["env"]
     variables = environment(documents) | {"PATH": f"{Path(sys.executable).parent}:{os.defpath}"}
-    if version:
-        variables["PYTHONPATH"] = str(RELEASES[version].tree)
     run = completed([*container["command"], *container["args"]], env=variables, cwd=tmp_path, timeout=120)
     assert bool(run.returncode) == bool(error), run.stderr
     assert error in run.stderr

@@ -37,9 +37,7 @@ MATRIX: dict[str, dict[str, Any]] = {
     "a list of members": {"peerd": {"membership": "static", "join": ["10.0.0.7:5002", "10.0.0.8:5002"]}},
     "existing Serf agent": {"peerd": {"serf": {"rpcAddr": "127.0.0.1:7373"}, "join": "10.0.0.7:7946"}},
     "existing Serf agent with a token": {"peerd": {"serf": {"rpcAddr": "127.0.0.1:7373", "rpcAuthSecret": "my-token"}}},
-    "Serf at the port of older charts": {
-        "peerd": {"addresses": {"serf": "0.0.0.0:7946"}, "serf": {"previousPort": ""}}
-    },
+    "Serf at another port": {"peerd": {"addresses": {"serf": "0.0.0.0:7946"}, "serf": {"previousPort": ""}}},
     "IPv6 addresses": {
         "peerd": {
             "addresses": {
@@ -180,6 +178,8 @@ MATRIX: dict[str, dict[str, Any]] = {
 NULL_VALUES: dict[str, Any] = {
     "peerd": {
         **dict.fromkeys(("tolerations", "nodeSelector", "hosts", "join", "logLevel", "drainSeconds", "maxUnavailable")),
+        **dict.fromkeys(("downloads", "startupTaint", "upgradeCheck", "helperResources", "takeOver")),
+        "serf": {"previousPort": None, "rpcAuthSecret": None},
         "upstream": {"registries": None},
         "metrics": {"grafanaDashboard": None},
     }

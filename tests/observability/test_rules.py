@@ -44,11 +44,11 @@ def test_tiles_count_each_byte_and_each_machine_once(tmp_path: Path) -> None:
 
     absent = 'peerd_findings{{instance="{}",kind="machines",verdict="failed"}}'
     cases = {
-        "an old node": upstream(30, "100x24 130x6", "0x31"),
+        "a long-running node": upstream(30, "100x24 130x6", "0x31"),
         "a new node that pulled before its first scrape": upstream(130, "_x25 100 130x5", "_x25 1480x6"),
         "a new node that is gone again": upstream(100, "_x22 100 stale", "_x22 1300 stale"),
-        "an old node that Prometheus has only just found": upstream(0, "_x25 100x6", "_x25 0x6"),
-        "an old node that has restarted": upstream(30, "100x24 30x6", "0x24 1480x6"),
+        "a long-running node that Prometheus has only just found": upstream(0, "_x25 100x6", "_x25 0x6"),
+        "a long-running node that has restarted": upstream(30, "100x24 30x6", "0x24 1480x6"),
         "a machine that two nodes miss": tile_shows("Nodes with failures", 1, {absent.format(n): "1x31" for n in "ab"}),
     }
     (tmp_path / "test.yaml").write_text(json.dumps({"tests": [{"name": name, **one} for name, one in cases.items()]}))

@@ -6,18 +6,12 @@
 groups:
   - name: peerd
     rules:
-      - record: job:peerd_served_bytes:rate1h
-        expr: sum by (job) (rate(peerd_served_bytes_total[1h]))
-
-      - record: job:peerd_upstream_received_bytes:rate1h
-        expr: sum by (job) (rate(peerd_received_bytes_total{source="upstream"}[1h]))
-
-      # These two include prepared images, and leave out `peerd selftest`. Nodes up to 0.4.0 have only the two above.
+      # These two include prepared images, and leave out `peerd selftest`.
       - record: job:peerd_delivered_bytes:rate1h
-        expr: sum by (job) (rate(peerd_delivered_bytes_total[1h])) or job:peerd_served_bytes:rate1h
+        expr: sum by (job) (rate(peerd_delivered_bytes_total[1h]))
 
       - record: job:peerd_upstream_bytes:rate1h
-        expr: sum by (job) (rate(peerd_upstream_bytes_total[1h])) or job:peerd_upstream_received_bytes:rate1h
+        expr: sum by (job) (rate(peerd_upstream_bytes_total[1h]))
 
       # Bytes from upstream for each byte that clients got: 1 / nodes if all nodes pull the same images, 1 if nothing is shared.
       - record: job:peerd_upstream_share:ratio_rate1h
@@ -295,11 +289,11 @@ groups:
           description: The list is invalid, or they cannot read their labels. `peerd ls` shows the fault.
           runbook_url: docs/operations.md#peerdkeeplistunusable
 
-      # A certificate that is renewed daily is never far from its end. Nodes up to 0.5.0 do not report the lifetime.
+      # A certificate that is renewed daily is never far from its end.
       - alert: PeerdCertificateExpiring
         expr: |-
           (peerd_certificate_expiry_timestamp_seconds > 0) - time() < 14 * 86400
-            unless peerd_certificate_expiry_timestamp_seconds - time() >= peerd_certificate_lifetime_seconds / 5
+            and peerd_certificate_expiry_timestamp_seconds - time() < peerd_certificate_lifetime_seconds / 5
         for: 10m
         labels: { severity: warning }
         annotations:
@@ -310,7 +304,7 @@ groups:
       - alert: PeerdCertificateNearlyExpired
         expr: |-
           (peerd_certificate_expiry_timestamp_seconds > 0) - time() < 3 * 86400
-            unless peerd_certificate_expiry_timestamp_seconds - time() >= peerd_certificate_lifetime_seconds / 20
+            and peerd_certificate_expiry_timestamp_seconds - time() < peerd_certificate_lifetime_seconds / 20
         for: 10m
         labels: { severity: critical }
         annotations:

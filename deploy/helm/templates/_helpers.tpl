@@ -39,7 +39,7 @@ its templates: PARENT/charts/ALIAS/templates.
 
 {{/* The key of the startup taint; empty if there is none. */}}
 {{- define "peerd.startupTaint" -}}
-{{ (.Values.peerd.startupTaint | default dict).key | default "" }}
+{{ (.Values.peerd.startupTaint).key | default "" }}
 {{- end }}
 
 {{- define "peerd.labels" -}}
@@ -74,7 +74,7 @@ app.kubernetes.io/managed-by: {{ .Release.Service }}
 {{- if not (has $host (list "0.0.0.0" "::")) }}{{ $host }}{{ end -}}
 {{- end }}
 
-{{/* Fails if two listeners have the same port, e.g. after an upgrade to a chart with other default ports. */}}
+{{/* Fails if two listeners have the same port. */}}
 {{- define "peerd.checkPorts" -}}
 {{- $addresses := .Values.peerd.addresses -}}
 {{- $seen := list -}}
@@ -142,14 +142,14 @@ Helm deletes what an upgrade leaves out.
 {{- if and (eq .Values.peerd.membership "serf") (not .Values.peerd.serf.rpcAddr) }}true{{ end -}}
 {{- end }}
 
-{{/* The Secret with the token of an existing Serf agent. Older charts have no such value, and `--reuse-values` keeps theirs. */}}
+{{/* The Secret with the token of an existing Serf agent. */}}
 {{- define "peerd.serfToken" -}}
 {{- if and (eq .Values.peerd.membership "serf") .Values.peerd.serf.rpcAddr }}{{ .Values.peerd.serf.rpcAuthSecret | default "" }}{{ end -}}
 {{- end }}
 
-{{/* The former port of Serf; empty if it has not changed. With auto, or without the value, it is that of the running DaemonSet. */}}
+{{/* The former port of Serf; empty if it has not changed. With auto, it is that of the running DaemonSet. */}}
 {{- define "peerd.serfPreviousPort" -}}
-{{- $previous := dig "previousPort" "auto" .Values.peerd.serf | default "" | include "peerd.text" -}}
+{{- $previous := .Values.peerd.serf.previousPort | default "" | include "peerd.text" -}}
 {{- if eq $previous "auto" -}}
 {{- $previous = "" -}}
 {{- $running := lookup "apps/v1" "DaemonSet" (include "peerd.namespace" .) (include "peerd.fullname" .) -}}
@@ -383,16 +383,6 @@ hostNetwork: true
 enableServiceLinks: false
 {{- end }}
 
-{{/* The resources of their containers, given `peerd` of the values. Older charts have no such value, and `--reuse-values` keeps theirs. */}}
-{{- define "peerd.helperResources" -}}
-{{- with .helperResources -}}
-{{ toYaml . }}
-{{- else -}}
-requests: {cpu: 100m, memory: 128Mi}
-limits: {cpu: 400m, memory: 256Mi}
-{{- end -}}
-{{- end }}
-
 {{/* The security context of containers that need no file of the node. */}}
 {{- define "peerd.unprivileged" -}}
 runAsNonRoot: true
@@ -464,7 +454,7 @@ Empty ones are omitted.
   "PEERD_SHARE_FILTER" $p.containerd.shareFilter
   "PEERD_PREPARE" (ternary "*" (include "peerd.words" (ternary "" $p.prepare (kindIs "bool" $p.prepare))) (eq (toString $p.prepare) "true"))
   "PEERD_STARTUP_TAINT" (include "peerd.startupTaint" .)
-  "PEERD_DOWNLOAD_LIMIT" ($p.downloads | default dict).limit
+  "PEERD_DOWNLOAD_LIMIT" ($p.downloads).limit
   "PEERD_CLUSTER_UPSTREAM_LIMIT" $p.upstream.clusterLimit
   "PEERD_UPLOAD_LIMIT" $p.uploads.limit
   "PEERD_MAX_UPLOADS" $p.uploads.max
@@ -578,7 +568,7 @@ exclusion. An empty term matches no node, and stays empty.
 {{/* `peerd.scheduling` for the pods of DaemonSets, which tolerate the startup taint whatever else they tolerate. */}}
 {{- define "peerd.schedulingOnEachNode" }}
 {{- $tolerations := .tolerations | default list }}
-{{- with (.startupTaint | default dict).key }}{{ $tolerations = append $tolerations (dict "key" . "operator" "Exists") }}{{ end }}
+{{- with (.startupTaint).key }}{{ $tolerations = append $tolerations (dict "key" . "operator" "Exists") }}{{ end }}
 {{- include "peerd.scheduling" (merge (dict "tolerations" $tolerations) .) }}
 {{- end }}
 

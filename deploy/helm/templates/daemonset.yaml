@@ -133,7 +133,7 @@ spec:
         {{- end }}
     {{- end }}
     {{- if $restoresMirrors }}
-    # Removes mirrors that an earlier release may have written.
+    # Removes the mirrors that peerd may have written under other values.
     - name: restore
       image: {{ include "peerd.image" . | quote }}
       imagePullPolicy: {{ $p.image.pullPolicy }}

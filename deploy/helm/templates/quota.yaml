@@ -1,4 +1,7 @@
-{{- /* GKE admits pods of the system's priority classes only in namespaces that have a quota for them. It limits nothing. */}}
+{{- /*
+GKE admits pods of the system's priority classes only in namespaces that have a quota for them. It limits nothing.
+Only false removes it; null does not.
+*/}}
 {{- $p := .Values.peerd }}
 {{- if and (hasPrefix "system-" ($p.priorityClassName | default "")) (dig "resourceQuota" true $p) }}
 apiVersion: v1

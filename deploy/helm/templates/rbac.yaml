@@ -1,3 +1,4 @@
+{{- /* Only false removes the account; null does not. */}}
 {{- if dig "create" true .Values.peerd.serviceAccount }}
 apiVersion: v1
 kind: ServiceAccount

@@ -4,6 +4,7 @@
 {{- $namespace := include "peerd.namespace" $ }}
 {{- $name := printf "%s-startup-taint" (include "peerd.fullname" $) }}
 {{- $ownAccount := include "peerd.serviceAccount" $ }}
+{{- /* Only 0 removes the safety net; null does not. */}}
 {{- $seconds := dig "timeoutSeconds" 300 $p.startupTaint | int64 }}
 {{- $verbs := dict $ownAccount (list "patch") }}
 {{- if $seconds }}
@@ -196,8 +197,10 @@ podAntiAffinity:
 image: {{ include "peerd.image" . | quote }}
 {{- /* With Always, a container could not restart while the registry is down. */}}
 imagePullPolicy: {{ .Values.peerd.image.pullPolicy | replace "Always" "IfNotPresent" }}
+{{- with .Values.peerd.helperResources }}
 resources:
-  {{- include "peerd.helperResources" .Values.peerd | nindent 2 }}
+  {{- toYaml . | nindent 2 }}
+{{- end }}
 securityContext:
   {{- include "peerd.unprivileged" . | nindent 2 }}
 {{- end }}

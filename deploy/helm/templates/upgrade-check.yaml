@@ -5,7 +5,7 @@ Only an untried configuration is checked, and only while there is a working peer
 of turning peerd off or on, or of an edit of the keep list. Argo CD renders each sync as an install, and never gets this Job.
 */}}
 {{- $p := .Values.peerd }}
-{{- $seconds := dig "timeoutSeconds" 180 ($p.upgradeCheck | default dict) | int64 }}
+{{- $seconds := ($p.upgradeCheck).timeoutSeconds | int64 }}
 {{- if and .Release.IsUpgrade $seconds (not (include "peerd.isOff" $p)) }}
 {{- $namespace := include "peerd.namespace" . }}
 {{- $pod := (include "peerd.podTemplate" . | fromYaml).spec }}
@@ -28,7 +28,7 @@ of turning peerd off or on, or of an edit of the keep list. Argo CD renders each
 {{- range (lookup "v1" "LimitRange" $namespace "").items }}
 {{- range .spec.limits }}{{ if or .min .maxLimitRequestRatio }}{{ $needsRequests = true }}{{ end }}{{ end }}
 {{- end }}
-{{- $resources := include "peerd.helperResources" $p | fromYaml }}
+{{- $resources := $p.helperResources | default dict | deepCopy }}
 {{- if not $needsRequests }}{{ $_ := set $resources "requests" (dict "cpu" "0" "memory" "0") }}{{ end }}
 apiVersion: batch/v1
 kind: Job
@@ -70,11 +70,9 @@ spec:
           command:
             - sh
             - -ec
-            # Images up to 0.6.0 cannot check options.
             - |
               peerd --version
-              module=$(python3 -c 'import importlib.util; print(importlib.util.find_spec("app.cli.preflight"))')
-              [ "$module" = None ] || exec python3 -m app.cli.preflight "$@"
+              exec python3 -m app.cli.preflight "$@"
             - sh
           args: {{ rest $serve.args | toJson }}
           env:

@@ -36,8 +36,10 @@ spec:
             {{- include "peerd.restoreCommand" $containerd | nindent 12 }}
             - --snapshots
             - --containerd-namespace={{ $p.containerd.namespace | default "k8s.io" }}
+          {{- with $p.helperResources }}
           resources:
-            {{- include "peerd.helperResources" $p | nindent 12 }}
+            {{- toYaml . | nindent 12 }}
+          {{- end }}
           securityContext:
             {{- toYaml $p.securityContext | nindent 12 }}
           volumeMounts:
@@ -47,8 +49,10 @@ spec:
           image: {{ include "peerd.image" . | quote }}
           imagePullPolicy: {{ $p.image.pullPolicy }}
           command: [find, /var/lib/peerd, -mindepth, "1", -delete]
+          {{- with $p.helperResources }}
           resources:
-            {{- include "peerd.helperResources" $p | nindent 12 }}
+            {{- toYaml . | nindent 12 }}
+          {{- end }}
           securityContext:
             {{- toYaml $p.securityContext | nindent 12 }}
           volumeMounts:
@@ -60,8 +64,10 @@ spec:
           image: {{ include "peerd.image" . | quote }}
           imagePullPolicy: {{ $p.image.pullPolicy }}
           command: [sleep, infinity]
+          {{- with $p.helperResources }}
           resources:
-            {{- include "peerd.helperResources" $p | nindent 12 }}
+            {{- toYaml . | nindent 12 }}
+          {{- end }}
           securityContext:
             {{- toYaml $p.securityContext | nindent 12 }}
       volumes:

@@ -53,8 +53,10 @@ spec:
             {{- if and (eq .step "wait") (include "peerd.startupTaint" .root) }}
             - --taint={{ include "peerd.startupTaint" .root }}
             {{- end }}
+          {{- with $p.helperResources }}
           resources:
-            {{- include "peerd.helperResources" $p | nindent 12 }}
+            {{- toYaml . | nindent 12 }}
+          {{- end }}
           securityContext:
             {{- include "peerd.unprivileged" . | nindent 12 }}
           volumeMounts:

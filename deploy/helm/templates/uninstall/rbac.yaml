@@ -1,6 +1,5 @@
 {{- /*
-What the Jobs need is part of the release instead of hooks, so that Helm also deletes it after a failed attempt and with --no-hooks. Its name
-differs from that of earlier charts' hooks, because Helm refuses to take over objects that those have left.
+What the Jobs need is part of the release instead of hooks, so that Helm also deletes it after a failed attempt and with --no-hooks.
 */}}
 {{- if .Values.peerd.uninstall.restoreHosts }}
 {{- $name := printf "%s-uninstaller" (include "peerd.fullname" .) }}
