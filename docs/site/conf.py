@@ -49,8 +49,6 @@ def add_navigation(_app: Sphinx, name: str, source: list[str]) -> None:
         source[0] += "".join(navigation())
     elif name == "docs/development/decisions/README":
         source[0] += toctree(":glob:", "0*")
-    elif source[0].startswith("# Moved\n"):  # It keeps a link working that a release prints.
-        source[0] = f"---\norphan: true\nnosearch: true\n---\n{source[0]}"
 
 
 def setup(app: Sphinx) -> None:

@@ -26,11 +26,6 @@ class Page:
         return cls(ROOT / name, (ROOT / name).read_text(encoding="utf-8"))
 
     @property
-    def has_moved(self) -> bool:
-        """Whether it only points to another page, so that a link that a release prints keeps working."""
-        return self.text.startswith("# Moved\n")
-
-    @property
     def prose(self) -> str:
         """The text without fenced blocks."""
         return _FENCE.sub("", self.text)

@@ -127,7 +127,7 @@ def test_index_lists_every_page() -> None:
     listed = {link.partition("#")[0] for link in PAGES["docs/README.md"].links}
     paths = (path for folder in ("docs", "docs/spec", "docs/development") for path in ROOT.glob(f"{folder}/*.md"))
     present = {str(path.relative_to(ROOT / "docs")) for path in paths}
-    assert present - listed == {"README.md"} | {name.removeprefix("docs/") for name in PAGES if PAGES[name].has_moved}
+    assert present - listed == {"README.md"}
 
 
 def test_steps_of_a_request_are_functions() -> None:
