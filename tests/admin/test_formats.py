@@ -1,4 +1,4 @@
-"""Stored labels and reported downloads. The literals are those of releases: see docs/development/design.md, Formats."""
+"""Stored labels and reported downloads. A change of the stored form needs a step in `app/migrations`."""
 
 import json
 from pathlib import Path
