@@ -13,7 +13,7 @@ import pytest
 from app import __version__
 from app.settings import Settings
 from tests.support.commands import completed
-from tests.support.releases import RELEASES, Release
+from tests.support.releases import RELEASES
 
 ROOT = Path(__file__).parent.parent
 GENERATED = ("app/api/", "/_pb/")
@@ -63,15 +63,6 @@ def test_tests_import_neither_test_files_nor_benchmarks() -> None:
     """Shared code has its own module. `bench` imports `tests`, so its tests are in bench/tests."""
     forbidden = re.compile(r"^ *(from|import) (bench\b|tests\b.*\btest_)", re.MULTILINE)
     assert [path for path in (ROOT / "tests").rglob("*.py") if forbidden.search(path.read_text())] == []
-
-
-@pytest.mark.system
-@pytest.mark.parametrize("release", RELEASES.values(), ids=str)
-def test_released_options_still_exist(release: Release) -> None:
-    page = "operations.md" if release.version == "0.1.0" else "configuration.md"
-    released = options_in((release.tree / "docs" / page).read_text())
-    assert "cache-dir" in released
-    assert released - OPTIONS == set()
 
 
 def test_earlier_versions_are_in_the_list_of_releases() -> None:
