@@ -35,7 +35,7 @@ def free_port() -> int:
 @contextmanager
 def running(command: Sequence[str | Path], port: int) -> Iterator[subprocess.Popen[bytes]]:
     """Run a server that listens at `port` on loopback during this block."""
-    # Results must not depend on how full this machine's disk is. Not an option, which older versions would refuse.
+    # Results must not depend on how full this machine's disk is.
     environment = {**os.environ, "PEERD_CACHE_MIN_FREE": "0"}
     with subprocess.Popen(command, cwd=Path(__file__).parent.parent, env=environment) as process:
         try:
@@ -86,7 +86,7 @@ def running_node(
 
 
 def wait_for_gossip() -> None:
-    """Give nodes several rounds to announce their keys. Versions before 0.3.0 do not show when they have."""
+    """Give nodes several rounds to announce their keys."""
     time.sleep(1.5)
 
 

@@ -1,7 +1,7 @@
 """The names and hashes on which all members must agree, apart from the messages in `_pb/gossip.proto`.
 
-Members of different releases form one cluster, so these names and hashes must not change. Nor must the numbers and
-types of the messages' fields (docs/development/design.md, Formats).
+During a rolling upgrade, members of two releases form one cluster. So these names and hashes, and the numbers and types
+of the messages' fields, must work with the last release (docs/development/design.md, Formats).
 """
 
 from hashlib import blake2b

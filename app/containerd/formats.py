@@ -1,8 +1,8 @@
 """The file names, comments and labels that peerd leaves in containerd's `hosts.toml` folder and in its database.
 
-They must not change (docs/development/design.md, Formats), because they are the only way for a later release to
-recognize what it must restore or delete. The comments for `hosts.toml` look like prose, but are matched letter by
-letter.
+They are stored data, and the only way for peerd to recognize what it must restore or delete. So a change needs a step
+in `app/migrations` (docs/development/design.md, Formats). The comments for `hosts.toml` look like prose, but are
+matched letter by letter.
 """
 
 from enum import StrEnum

@@ -93,7 +93,8 @@ def secrets(fields: Fields) -> Fields:
 def credential_of(authorization: str | None, fields: Fields) -> str | None:
     """Return one text with everything in a request that may be a credential, or None if there is nothing.
 
-    Hashes of this text are stored and compared between nodes, so its format must not change.
+    Hashes of this text are stored and compared between nodes. A migration cannot convert a hash, so another format
+    would invalidate the stored hashes.
     """
     if not fields:
         return authorization

@@ -29,8 +29,6 @@ _OF_ONE_RESPONSE = re.compile(r"expires|surrogate-control|.+-cache-control")
 class Freshness:
     """How a file and the redirects that led to it may be cached. Lifetimes count from the arrival of the responses.
 
-    Nodes send these fields to each other, so the fields must not change (docs/development/design.md, Formats).
-
     Attributes:
         shared_seconds: the remaining lifetime in a shared cache such as peerd, or None if no response states one.
         client_seconds: the remaining lifetime in a client's own cache, or None if it is not limited.
@@ -101,7 +99,7 @@ def of_chain(chain: Sequence[StatusAndHeaders], *, asked_at: float, now: float) 
 def of_unknown_chain(headers: Fields, *, seen_at: float) -> Freshness:
     """Return a cautious freshness for a file whose redirects are unknown, by assuming a temporary redirect.
 
-    The redirects are unknown if the file's metadata was read from disk, or came from peerd 0.6.0 or older.
+    The redirects are unknown if the file's metadata was read from disk.
     """
     return of_chain([(302, {}), (200, dict(headers))], asked_at=seen_at, now=seen_at)
 

@@ -2,7 +2,7 @@
 
 The token contains the secret, and grants nothing by itself. So peerd need not remember the tokens that it has issued,
 and the next peerd process can read the token too. That matters because containerd 1.6 never renews a token during a
-request. The format of the token's text must not change (docs/development/design.md, Formats).
+request. So peerd must also read the tokens of the last release (docs/development/design.md, Formats).
 """
 
 import re

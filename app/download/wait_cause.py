@@ -21,8 +21,7 @@ DISK = WaitCause("disk")
 CONTAINERD = WaitCause("containerd")
 
 CPU = WaitCause("limit", "CPU time")
-"""peerd itself waits for CPU time. This has no kind of its own, because older nodes and commands reject a whole list of
-pulls that contains an unknown kind. They show the name of any limit."""
+"""peerd itself waits for CPU time, which other pods or its CPU limit withhold. The API counts that among the limits."""
 
 
 def wait_of(fill: Fill, fetch: Fetch, limits: BandwidthLimits) -> WaitCause | None:

@@ -33,7 +33,7 @@ NAMES_MAX = 3
 class Reason(StrEnum):
     """The reasons of the events: five from Azure/peerd, and two about containerd's mirror configuration.
 
-    They must not change, because alerts match them.
+    They are public names, which users' alerts match.
     """
 
     INITIALIZING = "P2PInitializing"

@@ -215,7 +215,7 @@ def _server(settings: Settings, environ: Mapping[str, str]) -> "ApiServer | None
         from app.kubernetes.api import ApiServer  # noqa: PLC0415 - the client is large, and only useful in a cluster
 
         return ApiServer(environ, pod_of(environ, node_name=settings.node_name, host_name=socket.gethostname()))
-    except (ImportError, TypeError, AttributeError) as error:  # The classes of older versions have other parameters.
+    except (ImportError, TypeError, AttributeError) as error:  # An outdated package has other parameters.
         why = f"the installed Python package kubernetes cannot be used ({error})"
         why += f"; install version {CLIENT_VERSION_MIN} or newer"
     except OSError as error:

@@ -12,8 +12,8 @@ from app.cache.advertised import KeyListener
 from peerd_gossip import Gossip, MemberState, key_hash
 
 KEYS_PER_ADVERTISEMENT = 6
-"""How many Bloom filter keys represent one advertisement. All releases must use the same number and the same
-`filter_keys` (docs/development/design.md, Formats)."""
+"""How many Bloom filter keys represent one advertisement. Nodes find each other's advertisements only if they use the
+same number and the same `filter_keys`."""
 
 HASHED_ADVERTISEMENTS_MAX = 4096
 """The size of the cache of advertisements' hashes. The cache saves CPU time, because the same advertisements are looked

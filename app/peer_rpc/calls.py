@@ -1,6 +1,8 @@
 """Declares the calls between nodes, each with its method, path, and types of request and response.
 
-Nodes of different releases form one cluster, so paths and fields must not change (docs/development/design.md, Formats).
+A call may change between releases: a peer that does not understand it is like one that does not respond. Give a changed
+call a path or a required field that the last release rejects, if that release could misread it
+(docs/development/design.md, Formats).
 """
 
 from collections.abc import Awaitable, Callable

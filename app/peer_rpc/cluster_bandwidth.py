@@ -4,12 +4,11 @@ One node, the *scheduler*, has the schedule. Rendezvous hashing of a fixed key p
 (`app.swarm.policy.owners`). Time is booked on demand, so a node that fetches alone gets the whole limit, and idle nodes
 use none of it.
 
-If the scheduler fails, or runs a release without a schedule, the nodes use the next node in the hash order, which needs
-no state from the previous scheduler. Nodes book seconds and not bytes, so the scheduler need not know the limit.
+If the scheduler fails, the nodes use the next node in the hash order, which needs no state from the previous scheduler.
+Nodes book seconds and not bytes, so the scheduler need not know the limit.
 """
 
 import logging
-import math
 from collections.abc import Callable
 
 from starlette.routing import Route
@@ -18,8 +17,8 @@ from app.download.bandwidth_limit import BOOKING_SECONDS_MAX, Booking, Scheduler
 from app.errors import SourceError
 from app.peer_rpc.calls import SCHEDULE, SCHEDULE_KEY
 from app.peer_rpc.documents import BookedTime, WantedTime
-from app.swarm.client import Declined, PeerClient
-from app.swarm.policy import LiveMembers, Ranking, ReplyKind
+from app.swarm.client import PeerClient
+from app.swarm.policy import LiveMembers, Ranking
 
 log = logging.getLogger(__name__)
 
@@ -29,10 +28,7 @@ ASKED_MAX = 8
 so that the download can continue."""
 
 FAILED_SECONDS = 10.0
-"""How long a node is skipped as the scheduler, after a request to book download time there has failed.
-
-A node of an older release, which lacks that request, is skipped without a time limit.
-"""
+"""How long a node is skipped as the scheduler, after a request to book download time there has failed."""
 
 WAIT_SECONDS_MAX = 600.0
 
@@ -68,8 +64,7 @@ class SharedSchedule:
                 return Booking(min(booked.wait, WAIT_SECONDS_MAX), booked.granted)
             except SourceError as error:
                 log.debug("%s does not keep the schedule of --cluster-upstream-limit: %s", scheduler.name, error)
-                is_older = isinstance(error, Declined) and error.reply.kind is ReplyKind.LACKS
-                self._ranking.skip(scheduler, "schedule", math.inf if is_older else FAILED_SECONDS)
+                self._ranking.skip(scheduler, "schedule", FAILED_SECONDS)
         return await self._own.book(seconds, is_urgent=is_urgent)
 
 

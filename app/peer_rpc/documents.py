@@ -1,16 +1,14 @@
 """The JSON documents that nodes exchange in the calls that `calls` declares.
 
-Their formats must not change (docs/development/design.md, Formats). `from_json` validates a document against the type
-annotations. Unknown fields are ignored, because newer nodes may send more.
+`from_json` validates a document against the type annotations, and ignores unknown fields.
 """
 
 import json
-import operator
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Annotated, Literal, NamedTuple, Self
 
-from pydantic import AliasChoices, Field, PlainSerializer, PlainValidator, StrictBool
+from pydantic import Field, PlainSerializer, PlainValidator, StrictBool
 
 from app.access.background.readiness import ClientGroup
 from app.api.models import Finding, Item, Pull
@@ -56,9 +54,6 @@ _References = Annotated[tuple[str, ...], Field(min_length=1, max_length=REFERENC
 _Positions = Annotated[frozenset[Annotated[Count, Field(lt=REFERENCES_MAX)]], PlainSerializer(sorted)]
 _Seconds = Annotated[float, Field(strict=True, ge=0)]
 _Positive = Annotated[int, Field(strict=True, gt=0, lt=COUNT_MAX)]
-_ADDED = Field(exclude_if=operator.not_)
-"""The annotation for a field that a later release has added. The field is left out of the JSON if its value is 0 or
-false."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -140,22 +135,11 @@ class PullInstruction(Document):
     """
 
     id: str
-    references: Annotated[_References, Field(validation_alias=AliasChoices("selected_references", "references"))]
+    references: _References
     from_members: StrictBool = False
     selection: FileSelection = ALL_FILES
     private_commits: Mapping[str, str] = field(default_factory=dict)
     grantees: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
-
-    def to_json(self) -> bytes:
-        """Return the instruction as JSON.
-
-        If only some files are selected, the field `references` is renamed to `selected_references`. Older nodes then
-        reject the instruction, instead of ignoring the selection and downloading all files.
-        """
-        fields = json_fields(self)
-        if self.selection != ALL_FILES:
-            fields["selected_references"] = fields.pop("references")
-        return json.dumps(fields).encode()
 
 
 @dataclass(frozen=True, slots=True)
@@ -216,7 +200,6 @@ class Load(Document):
     Attributes:
         from_upstream: what upstream has sent to the node recently, newest first.
         unpacked: the layers that the node has written to containerd ahead of a pull, and that a pull has then used.
-            peerd 0.5.0 and older also count unused layers here.
         unused_prepared: the layers that the node has written to containerd ahead of a pull, but that no pull has used.
         repeated: how many of the served bytes containerd had already received before.
         selftest: how much of `received_upstream` came from `peerd selftest`.
@@ -237,9 +220,9 @@ class Load(Document):
     unpacked: Count = 0
     selftest: Count = 0
     bypassed: Count = 0
-    repeated: Annotated[Count, _ADDED] = 0
-    unused_prepared: Annotated[Count, _ADDED] = 0
-    cache_shortfall: Annotated[Count, _ADDED] = 0
+    repeated: Count = 0
+    unused_prepared: Count = 0
+    cache_shortfall: Count = 0
 
     @property
     def served(self) -> int:
@@ -293,12 +276,12 @@ class ItemsRequest(Document):
 
     consent: str
     limit: _Positive
-    has_key: Annotated[StrictBool, _ADDED] = False
+    has_key: StrictBool = False
 
 
 @dataclass(frozen=True, slots=True)
 class NodeItems(Document):
-    """A node's list of its cached images, models and files, with the fields of the API's `ItemList`.
+    """A node's list of its cached images, models and files. `total` also counts those beyond the limit.
 
     `parts` lists the layers and files of all `items`, each as the last PART_DIGITS characters of its ID. The asking
     node needs `parts` because a third node may report such a layer or file without knowing its image or model.
@@ -307,8 +290,6 @@ class NodeItems(Document):
     items: list[Item]
     total: Count
     parts: list[str]
-    nodes: int = 1
-    missing: tuple[()] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -352,7 +333,7 @@ class GoalReport:
         was_named: whether upstream itself has confirmed that the listed reference resolves to this version.
         stays: whether other nodes may rely on this copy and delete their own: the node has checked the copy, and will
             not delete it without asking other nodes first.
-        ready_for: which clients could get the kept copy during an outage. peerd 0.5.0 and older do not send this.
+        ready_for: which clients could get the kept copy during an outage.
     """
 
     id: str
@@ -371,7 +352,7 @@ class GoalReport:
     stays: bool = False
     content: str | None = None
     ready_for: ClientGroup | None = None
-    was_named: Annotated[bool, _ADDED] = False
+    was_named: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -379,7 +360,7 @@ class AccessLines(Document):
     """A node's *access list* for a repository or URL on the keep list: whom upstream has authorized and denied.
 
     `lines` has the list in the text format of `app.access.formats`. `sent_at` is in milliseconds since the epoch, on
-    the same clock as the dates in the list. peerd 0.5.0 and older have no access lists.
+    the same clock as the dates in the list.
     """
 
     scope: str
@@ -434,7 +415,7 @@ class GoalReports(Document):
         is_at_upstream: after a check, whether upstream still has the manifest of the image that the node keeps.
         deleted: after a check, the digests of the image's blobs and manifests that upstream has deleted.
         replaced_bytes: by goal ID, the size of the old versions that are kept only until some node has downloaded that
-            goal. peerd 0.5.0 and older do not send this.
+            goal.
     """
 
     goals: Sequence[GoalReport] = ()
@@ -485,22 +466,12 @@ class BookedTime(Document):
 class NameQuestion(protocol.Document):
     """Asks a peer to ask upstream on this node's behalf (see `request_collapsing`).
 
-    `file` and the fields below it describe the content (`location_fields`).
-
-    Attributes:
-        hops: a positive number if the peer may forward the request to further nodes.
-        waits: whether the peer may respond with 202 ("ask again") while it waits for upstream.
-        enclose: whether to send a tag's manifest along with its digest, after a line break.
-        headers: whether to include upstream's response headers for a file.
-        freshness: whether to include how long upstream allows a file to be cached.
+    `hops` is positive if the peer may forward the request to further nodes. The other fields describe the content
+    (`location_fields`).
     """
 
     hops: int
-    waits: bool = False
-    enclose: bool = False
-    headers: bool = False
-    freshness: bool = False
-    file: str = Field(default="", validation_alias=AliasChoices("file", "url"))
+    file_url: str = ""
     digest: str | None = None
     registry: str = ""
     repository: str = ""
@@ -516,8 +487,8 @@ class NameQuestion(protocol.Document):
         Raises ValueError if a field is missing, and BadRequest if a digest is invalid.
         """
         digest = None if self.digest is None else Digest.parse(self.digest)
-        if self.file:
-            return FileAtUrl(self.file, digest, requester=Requester.NODE)
+        if self.file_url:
+            return FileAtUrl(self.file_url, digest, requester=Requester.NODE)
         if self.hub and self.target is not None and self.wants:
             return HubRequest(self.hub, self.target, self.wants)
         if not (self.registry and self.repository and (digest or self.reference)):
@@ -534,9 +505,7 @@ def location_fields(location: Named | Requested) -> dict[str, str]:
     Clients' credentials are left out. A signature inside a URL is included, because the peer needs it to ask upstream.
     """
     if isinstance(location, FileAtUrl):
-        # The field is not `url`, because older nodes that know only `url` may respond with what upstream gave to a
-        # credential.
-        return {"file": location.url, **({"digest": str(location.digest)} if location.digest else {})}
+        return {"file_url": location.url, **({"digest": str(location.digest)} if location.digest else {})}
     if isinstance(location, BlobInRegistry):
         return {"registry": location.registry, "repository": location.repository, "digest": str(location.digest)}
     if isinstance(location, HubRequest):

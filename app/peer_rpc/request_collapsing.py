@@ -14,11 +14,10 @@ misconfigured node cannot give the others a wrong resolution.
 
 A large zone is divided into cells of about 16 to 32 nodes. In such a zone, a node asks the two highest-ranked nodes of
 its cell, and each of those two asks higher-ranked nodes outside the cell in the same way. A whole cell then depends on
-a few nodes, so if only one of the two responds, a third node is asked. The request also has `enclose`, which asks for
-the tag's manifest in the same response. Older nodes ignore `enclose`, and also the request for a file's `headers`.
+a few nodes, so if only one of the two responds, a third node is asked. The response to such a request
+also has the tag's manifest.
 
-If a request contains `waits` and upstream has not responded within a second, the node responds with 202, which means
-"ask again". Older nodes do not send `waits`, and get a single response.
+If upstream has not responded within a second, the node responds with 202, which means "ask again".
 
 Clients' credentials are never sent. With `--consent cluster`, a signature inside a URL is sent, and the other node
 holds it only in memory.
@@ -62,8 +61,8 @@ T = TypeVar("T")
 HOPS = 2
 """The value of the field `hops` in a request that the peer may forward to further nodes.
 
-Older releases decrement the number, and this release only tests whether it is positive. A request cannot loop, because
-it is forwarded only to nodes that rank higher in rendezvous hashing.
+The peer only tests whether the number is positive. A request cannot loop, because it is forwarded only to nodes that
+rank higher in rendezvous hashing.
 """
 
 AGREEING = 2
@@ -152,10 +151,7 @@ class PeerCollapser:
 
     async def _resolution_by(self, member: Member, location: Named) -> Resolution | None:
         """Return the peer's resolution of the name in `location`, or None if the peer sends none."""
-        forwarding = {"hops": HOPS, "enclose": True} if self.live_members().cells else {"hops": 0}
-        question = {**location_fields(location), **forwarding}
-        if isinstance(location, FileAtUrl):
-            question |= {"headers": True, "freshness": True}
+        question = {**location_fields(location), "hops": HOPS if self.live_members().cells else 0}
         return await asking.one(
             member, lambda one: self._post(one, calls.RESOLVE_PATH, self._read_resolution, question)
         )
@@ -216,7 +212,7 @@ class PeerCollapser:
 
         Raises SourceError if the peer fails, declines or takes too long.
         """
-        text = json.dumps({**question, "waits": True}).encode()
+        text = json.dumps(question).encode()
         # Slowness is remembered by path, because a tag takes more requests to upstream than a manifest.
         what = f"{member.name}{path}"
         # Limit the extra time under load. If the client gave up, upstream would have to send more.
@@ -242,8 +238,7 @@ class PeerCollapser:
 
 
 def _agreed(resolutions: Collection[Resolution]) -> Resolution | None:
-    # Prefer a resolution with freshness and headers, which older nodes do not send.
-    for one in sorted(resolutions, key=lambda one: (not one.freshness, not one.headers)):
+    for one in resolutions:
         if sum(1 for other in resolutions if one.agrees_with(other)) >= AGREEING:
             return one
     return None
@@ -279,7 +274,7 @@ class CollapsingRoutes:
                 found = await self._blob_finder.resolve(location, collapser)
             case ManifestInRegistry():
                 found = await self._manifests.resolve(location, collapser)
-                if question.enclose and found.digest and found.size and found.size <= ENCLOSED_BYTES_MAX:
+                if question.hops > 0 and found.digest and found.size and found.size <= ENCLOSED_BYTES_MAX:
                     # The resolution is useful alone: the asking node may still have a manifest that this node has
                     # evicted.
                     with suppress(PeerdError):
@@ -291,7 +286,7 @@ class CollapsingRoutes:
                 found = await hub.metadata.resolve(location, collapser)
             case BlobInRegistry():
                 raise BadRequest("a blob has no name to resolve")
-        return found.to_json(with_headers=question.headers, with_freshness=question.freshness).encode()
+        return found.to_json(with_headers=True, with_freshness=True).encode()
 
     async def _manifest(self, question: NameQuestion) -> bytes:
         location = question.location()
@@ -326,7 +321,7 @@ def _answering(answer: Callable[[NameQuestion], Coroutine[Any, Any, bytes]]) -> 
             work = in_flight[text] = asyncio.get_running_loop().create_task(answer(question), name="answer a node")
             work.add_done_callback(mark_retrieved)
             work.add_done_callback(lambda _: in_flight.pop(text))
-        await asyncio.wait({work}, timeout=ASK_AGAIN_SECONDS if question.waits else None)
+        await asyncio.wait({work}, timeout=ASK_AGAIN_SECONDS)
         if not work.done():  # The work continues, and the peer's next request gets its result.
             return Response(status_code=202)
         try:

@@ -1,8 +1,7 @@
 """The advertisements with which nodes tell each other about pulls and prepared images in gossip.
 
-They must not change (docs/development/design.md, Formats). An advertisement is a fixed sentence, such as "pulls
-<image>", whose hash a node publishes for other nodes to look up. If a sentence changed, nodes of two releases would
-silently miss each other's pulls.
+An advertisement is a fixed sentence, such as "pulls <image>", whose hash a node publishes for other nodes to look up.
+Nodes that differ in a sentence silently miss each other's pulls.
 """
 
 from typing import Final
@@ -15,12 +14,6 @@ HAS_GOALS: Final = "has goals"
 """The advertisement that a node has content to keep, or images to unpack ahead of a pull.
 
 Other nodes then ask this node for its progress.
-"""
-
-FOLLOWS_PULLS: Final = "follows pulls in progress"
-"""The advertisement that a node can download an image in advance while another node is still pulling the image.
-
-peerd 0.4.0 and older cannot do that, and do not publish this advertisement.
 """
 
 STEP_BYTES_MIN = 16 << 20

@@ -6,8 +6,7 @@ received the notice sends none itself, so a rolling update costs about one reque
 `--prepare` and nodes of another platform get no notice.
 
 The version is *tentative* until some node has pulled it. A tentative version is given up if no node is pulling it any
-more. When the pull has ended, the nodes that still do not know of the version get a notice. These include nodes with
-peerd 0.4.0 and older, which cannot copy an image while it is being pulled.
+more. When the pull has ended, the nodes that still do not know of the version get a notice.
 """
 
 import asyncio
@@ -26,7 +25,7 @@ from app.peer_rpc.advertisements import Advertisements
 from app.peer_rpc.calls import PULLED, PULLING
 from app.peer_rpc.documents import PulledImage
 from app.peer_rpc.nodes import OtherNodes
-from app.prepare.formats import FOLLOWS_PULLS, has_pulled, knows, pulls, uses
+from app.prepare.formats import has_pulled, knows, pulls, uses
 
 log = logging.getLogger(__name__)
 
@@ -213,8 +212,6 @@ class NextVersions:
             if replace(image, tag=None) not in (self._pulling if is_tentative else self._pulled):
                 return  # The notice would no longer be true.
             users = self._advertisements.nodes(uses(image))
-            if is_tentative:
-                users &= self._advertisements.nodes(FOLLOWS_PULLS)
             names = list(users - self._advertisements.nodes(knows(image)) - notified)
             random.shuffle(names)
             # Other nodes may have pulled the image at the same time, and be sending notices too. So check again before
@@ -281,7 +278,7 @@ class NextVersions:
 
     def _to_advertise(self) -> Iterator[str]:
         for image in self._pulled:
-            yield from (FOLLOWS_PULLS, uses(image), has_pulled(image))
+            yield from (uses(image), has_pulled(image))
         yield from map(pulls, self._pulling)
         yield from map(knows, (*self._pulled, *self._pulling, *self._versions))
 

@@ -9,7 +9,7 @@
 If a client connects while neither process accepts connections, the kernel queues the connection. The two processes stay
 connected with each other until one of them ends.
 
-The two processes may be of different releases, so the socket's name and these steps must not change
+In an upgrade, the last release hands over to this one, so the socket's name and these steps must work with both
 (docs/development/design.md, Formats).
 """
 

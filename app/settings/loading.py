@@ -225,8 +225,7 @@ def _from_file(path: Path) -> dict[str, RawValue]:
 def _warn_of_repeated_keys(root: yaml.MappingNode, path: Path) -> None:
     """Log a warning for each key that the file repeats.
 
-    A repeated key is not an error, because earlier releases accepted it, and a node with such a file must still start
-    after an upgrade.
+    A repeated key is not an error, because the file still has a clear meaning, and the node must start.
     """
     seen = set()
     for key, _ in root.value:

@@ -1,6 +1,7 @@
 """The protocol between nodes on the peer listener: paths, headers and documents.
 
-Nodes of different releases form one cluster, so the protocol must not change (docs/development/design.md, Formats).
+Nodes share chunks during a rolling upgrade, so the requests for chunks must also work with the last release
+(docs/development/design.md, Formats).
 
     GET  /contents/<key>         With `Range: bytes=a-b`: a chunk that the node has, or a block of a chunk.
     POST /contents/<key>/lease   The same request to the chunk's owner, which may grant a lease instead. In the JSON
@@ -25,7 +26,7 @@ A response with a chunk has status 206. These headers apply:
     X-MS-Peerd-FromMemory   `true` if a block has not been on any disk since upstream sent it. The asking node may then
                             complete a chunk with the block.
 
-Older nodes may ignore `X-MS-Peerd-Run`, `X-MS-Peerd-Wait` and `until`. The other responses are:
+The other responses are:
 
     404   The node does not have the chunk.
     503   The node has the chunk but is busy. `X-MS-Peerd-Alternates` names nodes that have recently received it. The
@@ -40,8 +41,6 @@ Older nodes may ignore `X-MS-Peerd-Run`, `X-MS-Peerd-Wait` and `until`. The othe
 
 If the node has any chunks of the blob, these responses normally list them in `X-MS-Peerd-Chunks` (see `write_bits`). A
 request for a whole chunk normally has that header too, so that the first node that pulls a blob learns of the others.
-Most responses also have `X-MS-Peerd-Uploads`, the number of chunks that the node is sending or about to send. Only
-peerd 0.4 and older read that header.
 
 A request for a chunk never makes a node ask another node. Clients of this listener have presented a certificate of the
 cluster, or else all listeners are on loopback (`--insecure-peers`).
@@ -72,7 +71,6 @@ FROM_PEER_HEADER = "X-MS-Peerd-RequestFromPeer"
 NODE_HEADER = "X-MS-Peerd-Node"
 CHUNKS_HEADER = "X-MS-Peerd-Chunks"
 ALTERNATES_HEADER = "X-MS-Peerd-Alternates"
-UPLOADS_HEADER = "X-MS-Peerd-Uploads"
 RECEIVED_HEADER = "X-MS-Peerd-Received"
 CHECKSUM_HEADER = "X-MS-Peerd-Checksum"
 RUN_HEADER = "X-MS-Peerd-Run"

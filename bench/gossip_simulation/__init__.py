@@ -1,7 +1,7 @@
 """Simulates clusters of thousands of members on virtual time, with the same replication code that runs on a node.
 
 One seed determines everything random: losses, delays, partners. To repeat a run, use
-`python -m peerd_gossip.simulation SCENARIO --members N --seed S`.
+`python -m bench.gossip_simulation SCENARIO --members N --seed S`.
 """
 
 from bench.gossip_simulation.cluster import Cluster, NetworkConditions

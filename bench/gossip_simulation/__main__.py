@@ -1,4 +1,4 @@
-"""`python -m peerd_gossip.simulation SCENARIO --members N --seed S`: run or repeat a simulation."""
+"""`python -m bench.gossip_simulation SCENARIO --members N --seed S`: run or repeat a simulation."""
 
 import argparse
 import random
@@ -10,7 +10,7 @@ from bench.gossip_simulation import SCENARIOS, Cluster, NetworkConditions
 
 def main() -> int:
     """Simulate a cluster and check the figures that bench/README.md gives. Exits with 1 if a check fails."""
-    parser = argparse.ArgumentParser(prog="python -m peerd_gossip.simulation", description=main.__doc__)
+    parser = argparse.ArgumentParser(prog="python -m bench.gossip_simulation", description=main.__doc__)
     parser.add_argument("scenario", choices=[*SCENARIOS, "all"])
     parser.add_argument("--members", type=int, default=200)
     parser.add_argument("--keys", type=int, default=2000, help="number of keys of each member at the start")

@@ -81,6 +81,7 @@ class Names:
     async def call(self, member: Member, path: str, read: Callable[[bytes], T], body: bytes, **_options: bool) -> T:
         """As `PeerClient.call`."""
         server = self._cluster.node(member.name)
+        hops = json.loads(body)["hops"]
         arrived = asyncio.Event()
         if not server.alive and not (server.without_power and server in self._node.contacts):
             await asyncio.sleep(self._node.connect_in_vain(server) if server.without_power else 2 * LATENCY_SECONDS)
@@ -93,7 +94,7 @@ class Names:
                 await arrived.wait()
                 if is_new and server.alive:  # The handshake.
                     self.delays.add(self._events.now - began)
-                work = server.names._work(path, json.loads(body)["hops"])
+                work = server.names._work(path, hops)
                 if not work.done():
                     await asyncio.wait({work}, timeout=ASK_AGAIN_SECONDS)
                 await asyncio.sleep(math.inf if server.without_power else LATENCY_SECONDS)
@@ -104,7 +105,7 @@ class Names:
             raise SourceUnavailable("closed the connection")
         if not work.done():
             raise Declined(Reply(ReplyKind.COMING))
-        return read(work.result() + (b"\n" + _DOCUMENT if json.loads(body).get("enclose") else b""))
+        return read(work.result() + (b"\n" + _DOCUMENT if hops and path == RESOLVE_PATH else b""))
 
     def _work(self, path: str, hops: int) -> asyncio.Task[bytes]:
         if path != RESOLVE_PATH:

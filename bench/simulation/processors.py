@@ -32,7 +32,7 @@ UNLIMITED = Machine()
 
 # Measured on an AMD EPYC with `python -m bench.crowds fast 4`, which is four real nodes. The cost of a request is
 # the difference that one request for each MiB more made on unlimited links, on a Xeon at 2 GHz. That of a handshake is
-# for the image of 0.3.0, with OpenSSL 3.0; `python -m bench.first_contact` gives about half of it for today's.
+# for OpenSSL 3.0; `python -m bench.first_contact` gives about half of it for the OpenSSL of peerd's image.
 FAST_LINKS = Machine(mib_seconds=0.008, request_seconds=0.0036, handshake_seconds=0.0085)
 
 SLOW_LINKS_ON_ONE_MACHINE = Machine(mib_seconds=0.053, request_seconds=0.0036, shared=True)

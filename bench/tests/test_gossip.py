@@ -22,7 +22,7 @@ KEYS = sized(500, soak=2000)
 @pytest.mark.parametrize("scenario", SCENARIOS)
 def test_scenario(scenario: str) -> None:
     members = FEWER_MEMBERS.get(scenario, MEMBERS)
-    command = f"python -m peerd_gossip.simulation {scenario} --members {members} --keys {KEYS} --seed {SEED}"
+    command = f"python -m bench.gossip_simulation {scenario} --members {members} --keys {KEYS} --seed {SEED}"
     print(command)
     outcome = SCENARIOS[scenario](Cluster(members, seed=SEED, keys=KEYS))
     print(outcome, outcome.faults)

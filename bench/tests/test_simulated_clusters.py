@@ -161,7 +161,7 @@ def test_in_cells_no_node_gets_a_request_from_each_other_node() -> None:
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-@pytest.mark.parametrize(("known", "copies_max"), [(36, 1.1), (30, 2.0)], ids=["older nodes", "other members"])
+@pytest.mark.parametrize(("known", "copies_max"), [(36, 1.1), (30, 2.0)], ids=["no cells", "other members"])
 def test_nodes_that_disagree_about_cells_do_not_wait_for_each_other(
     seed: int, known: int, copies_max: float, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -5,7 +5,7 @@ below. For other input they raise MessageRefused with a label for the counter: `
 unequal length, contradictory sizes, numbers out of range), `oversize` (more than a message may contain) or `protocol`
 (another protocol version).
 
-Members of different releases exchange these messages, so the encoding must not change (`peerd_gossip.formats`).
+`peerd_gossip.formats` says what a change of the encoding must respect.
 """
 
 import zlib

@@ -1,7 +1,4 @@
-"""The marks that peerd leaves for containerd.
-
-The literals are those of releases: see docs/development/design.md, Formats.
-"""
+"""The marks that peerd leaves for containerd (docs/development/design.md, Formats)."""
 
 from contextlib import closing
 from pathlib import Path
@@ -74,7 +71,6 @@ def test_files_are_restored_by_their_marks_even_after_a_crash(tmp_path: Path) ->
 
 
 def test_file_whose_server_only_takes_pushes_is_replaced_and_restored(tmp_path: Path) -> None:
-    """0.5.0 wrote such files."""
     earlier = BLOCK.replace("\n", '\ncapabilities = ["push"]\nserver = "https://new.test"\n', 1)
     files = {"new.test/hosts.toml": earlier.encode(), "new.test/hosts.toml.no-folder-before-peerd": b""}
     for name in ("replaced", "restored"):

@@ -1,7 +1,5 @@
 """The commands find the token and select files as `huggingface_hub` does."""
 
-import json
-from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -10,7 +8,6 @@ from huggingface_hub.utils import filter_repo_objects
 from app.cli.models import hub_authorization
 from app.content.reference import FileSelection
 from app.errors import BadRequest
-from app.peer_rpc.documents import PullInstruction
 
 PATHS = ["config.json", "A.JSON", "model.bin", "onnx/model.onnx", "onnx/config.json", "a[1].txt", "a1.txt"]
 
@@ -51,13 +48,6 @@ def test_unreadable_token_is_an_error_only_if_named(tmp_path: Path, caplog: pyte
     assert "cannot read the hub's token" in caplog.text
     with pytest.raises(BadRequest, match="cannot read the hub's token"):
         hub_authorization({"HF_TOKEN_PATH": str(tmp_path / "token")})
-
-
-def test_older_nodes_find_no_references_in_an_instruction_with_a_selection() -> None:
-    whole = PullInstruction("1", ("hf://org/a",), grantees={"hf://org/a": ("abc",)})
-    selected = replace(whole, selection=FileSelection((), ("*.bin",)))
-    assert ["references" in json.loads(instruction.to_json()) for instruction in (whole, selected)] == [True, False]
-    assert PullInstruction.from_json(selected.to_json()) == selected
 
 
 def test_invalid_token_is_not_quoted() -> None:

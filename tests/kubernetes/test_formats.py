@@ -1,4 +1,4 @@
-"""What alerts match in events. The literals are those of releases: see docs/development/design.md, Formats."""
+"""What alerts match in events (docs/development/design.md, Formats)."""
 
 from datetime import UTC, datetime
 

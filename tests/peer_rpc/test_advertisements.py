@@ -1,4 +1,4 @@
-"""Statements of nodes in their filters. The literals are those of releases: see docs/development/design.md, Formats."""
+"""Statements of nodes in their filters (docs/development/design.md, Formats)."""
 
 from unittest.mock import Mock
 

@@ -1,4 +1,4 @@
-"""The calls between nodes. The literals are those of releases: see docs/development/design.md, Formats."""
+"""The calls between nodes (docs/development/design.md, Formats)."""
 
 import json
 import time
@@ -113,7 +113,7 @@ DOCUMENTS: list[tuple[Document, dict[str, Any]]] = [
             "selection": {"include": ["*.json"], "exclude": ["old/"]},
             "private_commits": {},
             "grantees": {},
-            "selected_references": ["hf://a"],
+            "references": ["hf://a"],
         },
     ),
     (
@@ -121,7 +121,7 @@ DOCUMENTS: list[tuple[Document, dict[str, Any]]] = [
         {"state": "failed", "done": 1, "total": 2, "error": "gone", "brought": [1], "left_out": "layer"},
     ),
     (
-        documents.Load(*range(1, 10), (Received("name", "b" * 32, 200_000, 20, 0b1010, 30),), 10, 11, 12),
+        documents.Load(*range(1, 10), (Received("name", "b" * 32, 200_000, 20, 0b1010, 30),), *range(10, 16)),
         {
             "cache_used": 1,
             "cache_quota": 2,
@@ -136,6 +136,9 @@ DOCUMENTS: list[tuple[Document, dict[str, Any]]] = [
             "unpacked": 10,
             "selftest": 11,
             "bypassed": 12,
+            "repeated": 13,
+            "unused_prepared": 14,
+            "cache_shortfall": 15,
         },
     ),
     (
@@ -157,7 +160,6 @@ DOCUMENTS: list[tuple[Document, dict[str, Any]]] = [
         },
     ),
     (documents.JobId("1"), {"id": "1"}),
-    (documents.ItemsRequest("auto", 5), {"consent": "auto", "limit": 5}),
     (documents.ItemsRequest("auto", 5, has_key=True), {"consent": "auto", "limit": 5, "has_key": True}),
     (
         documents.PullsRequest("auto", 5, "app", has_key=True),
@@ -182,8 +184,6 @@ DOCUMENTS: list[tuple[Document, dict[str, Any]]] = [
             ],
             "total": 2,
             "parts": ["end"],
-            "nodes": 1,
-            "missing": [],
         },
     ),
     (documents.GoalQuestion("id", checks=True, part="part"), {"goal": "id", "checks": True, "part": "part"}),
@@ -208,6 +208,7 @@ DOCUMENTS: list[tuple[Document, dict[str, Any]]] = [
                     "stays": True,
                     "content": "content",
                     "ready_for": "nodes",
+                    "was_named": False,
                 }
             ],
             "faults": ["fault"],
@@ -263,21 +264,12 @@ def test_key_of_the_schedule() -> None:
 @pytest.mark.parametrize(("document", "fields"), DOCUMENTS, ids=[type(one).__name__ for one, _ in DOCUMENTS])
 def test_document(document: Document, fields: dict[str, Any]) -> None:
     assert json.loads(document.to_json()) == fields
-    assert type(document).from_json(json.dumps({**fields, "from_a_newer_node": 1}).encode()) == document
+    assert type(document).from_json(json.dumps({**fields, "unknown": 1}).encode()) == document
 
 
 def test_every_document_is_pinned() -> None:
     used = {kind for call in CALLS.values() for kind in (call.request, call.response)}
     assert used - {Document} == {type(document) for document, _ in DOCUMENTS}
-
-
-def test_fields_that_load_has_got_later() -> None:
-    fields = json.loads(documents.Load(*range(9), repeated=1, unused_prepared=2).to_json())
-    assert (fields["repeated"], fields["unused_prepared"]) == (1, 2)
-
-
-def test_shortfall_of_a_cache() -> None:
-    assert json.loads(documents.Load(*range(9), cache_shortfall=1).to_json())["cache_shortfall"] == 1
 
 
 def test_values_of_fields() -> None:
@@ -286,20 +278,6 @@ def test_values_of_fields() -> None:
     assert documents.GoalReason.__args__ == ("kept", "prepared")
     assert documents.ReachFault.__args__ == ("connection", "certificate", "silence")
     assert documents.PART_DIGITS == 16
-
-
-def test_fields_that_older_nodes_do_not_send() -> None:
-    load = next(fields for document, fields in DOCUMENTS if isinstance(document, documents.Load))
-    older = {name: load[name] for name in load.keys() - {"from_upstream", "unpacked", "selftest", "bypassed"}}
-    assert documents.Load.from_json(json.dumps(older).encode()) == documents.Load(*range(1, 10))
-
-    reports = next(fields for document, fields in DOCUMENTS if isinstance(document, documents.GoalReports))
-    older = {
-        name: value for name, value in reports["goals"][0].items() if name not in ("stays", "content", "ready_for")
-    }
-    read = documents.GoalReports.from_json(json.dumps({"goals": [older], "faults": []}).encode())
-    assert (read.goals[0].stays, read.goals[0].content, read.is_at_upstream, read.deleted) == (False, None, False, ())
-    assert (read.goals[0].ready_for, read.replaced_bytes) == (None, {})
 
 
 # Names, manifests and consent
@@ -350,7 +328,7 @@ async def answer_to(routes: list[Route], method: str, path: str, fields: object 
         ),
         pytest.param(
             FileAtUrl("https://files.test/a?sig=1", DIGEST, requester=Requester.NODE),
-            {"file": "https://files.test/a?sig=1", "digest": str(DIGEST)},
+            {"file_url": "https://files.test/a?sig=1", "digest": str(DIGEST)},
             id="file",
         ),
         pytest.param(
@@ -377,35 +355,32 @@ async def test_tag_is_resolved_by_other_nodes() -> None:
     )
     assert client.asked[0] == (
         "/resolve",
-        {"registry": "reg.test", "repository": "app", "reference": "v1", "hops": 2, "enclose": True, "waits": True},
+        {"registry": "reg.test", "repository": "app", "reference": "v1", "hops": 2},
     )
 
 
-async def test_headers_of_a_file_are_sent_only_on_request() -> None:
-    found = Resolution(2, headers=(("vary", "accept"),))
-    client = Answering(found.to_json(with_headers=True).encode())
+async def test_resolution_of_a_file_has_its_headers_and_freshness() -> None:
+    freshness = Freshness(60, 0, is_redirected=True, restrictions=("private",))
+    found = Resolution(2, headers=(("vary", "accept"),), freshness=freshness)
+    routes = CollapsingRoutes(Mock(resolve=AsyncMock(return_value=found)), Mock(), [], Mock(), Mock()).routes
+    question = {"file_url": "http://a.test/b", "hops": 2}
+    answer = await answer_to(routes, "POST", "/resolve", question)
+    assert json.loads(answer)["headers"] == [["vary", "accept"]]
+    assert json.loads(answer)["freshness"] == {
+        "shared_seconds": 60,
+        "client_seconds": 0,
+        "is_immutable": False,
+        "is_redirected": True,
+        "restrictions": ["private"],
+    }
+
+    client = Answering(answer)
     agreed = await PeerCollapser(live_members_of(100, "abcd"), client, new_ranking()).resolve(
         Name("abcd"), FileAtUrl("http://a.test/b", requester=Requester.NODE)
     )
+    assert client.asked[0] == ("/resolve", question)
     assert agreed is not None
-    assert agreed.headers == found.headers
-    question = {"file": "http://a.test/b", "hops": 2, "enclose": True, "waits": True}
-    assert client.asked[0] == ("/resolve", {**question, "headers": True, "freshness": True})
-    routes = CollapsingRoutes(Mock(resolve=AsyncMock(return_value=found)), Mock(), [], Mock(), Mock()).routes
-    assert b"headers" not in await answer_to(routes, "POST", "/resolve", question)
-
-
-async def test_freshness_of_a_file_is_sent_only_on_request() -> None:
-    found = Resolution(2, freshness=Freshness(60, 0, is_redirected=True, restrictions=("private",)))
-    routes = CollapsingRoutes(Mock(resolve=AsyncMock(return_value=found)), Mock(), [], Mock(), Mock()).routes
-    of_0_6_0 = {"file": "http://a.test/b", "hops": 2, "headers": True}
-    assert b"freshness" not in await answer_to(routes, "POST", "/resolve", of_0_6_0)
-    answer = await answer_to(routes, "POST", "/resolve", {**of_0_6_0, "freshness": True})
-    assert answer.endswith(
-        b'"freshness": {"shared_seconds": 60, "client_seconds": 0, "is_immutable": false, "is_redirected": true,'
-        b' "restrictions": ["private"]}}'
-    )
-    assert Resolution.from_json(answer).freshness == found.freshness
+    assert (agreed.headers, agreed.freshness) == (found.headers, freshness)
 
 
 async def test_owner_is_asked_whether_a_blob_is_public() -> None:
@@ -413,7 +388,7 @@ async def test_owner_is_asked_whether_a_blob_is_public() -> None:
     collapser = PeerCollapser(live_members_of(4, str(DIGEST)), client, new_ranking())
     assert await collapser.public_size(BlobInRegistry("reg.test", "app", DIGEST, requester=Requester.NODE)) == 1000
     assert client.asked == [
-        ("/public", {"registry": "reg.test", "repository": "app", "digest": str(DIGEST), "hops": 2, "waits": True})
+        ("/public", {"registry": "reg.test", "repository": "app", "digest": str(DIGEST), "hops": 2})
     ]
 
 
@@ -423,7 +398,7 @@ async def test_answers_about_a_manifest() -> None:
         find=AsyncMock(return_value=Mock(media_type="application/json", data=b"{}")),
     )
     routes = CollapsingRoutes(Mock(), manifests, [], Mock(public_size=AsyncMock(return_value=2)), Mock()).routes
-    question = {"registry": "reg.test", "repository": "app", "reference": "v1", "hops": 0, "enclose": True}
+    question = {"registry": "reg.test", "repository": "app", "reference": "v1", "hops": 2}
     resolution, _, enclosed = (await answer_to(routes, "POST", "/resolve", question)).partition(b"\n")
     assert (Resolution.from_json(resolution), enclosed) == (Resolution(2, DIGEST), b"application/json\n{}")
     assert await answer_to(routes, "POST", "/manifest", question) == b"application/json\n{}"

@@ -118,7 +118,7 @@ async def test_cells_do_not_wait_for_one_late_node(
     ("has_cells", "size", "is_held", "is_enclosed"),
     [
         pytest.param(True, 2000, True, True, id="a large zone"),
-        pytest.param(False, 2000, True, False, id="a small zone, or an older node"),
+        pytest.param(False, 2000, True, False, id="a small zone"),
         pytest.param(True, request_collapsing.ENCLOSED_BYTES_MAX + 1, True, False, id="a large manifest"),
         pytest.param(True, 2000, False, False, id="an evicted manifest"),
     ],
@@ -252,18 +252,14 @@ async def test_manifests_that_only_other_nodes_read_stay_in_the_cache(tmp_path: 
 )
 def test_a_location_survives_encoding(location: Requested | HubRequest) -> None:
     fields = location_fields(location)
-    decoded = NameQuestion.model_validate_json(json.dumps({**fields, "hops": 1, "newer": 1})).location()
+    decoded = NameQuestion.model_validate_json(json.dumps({**fields, "hops": 1, "unknown": 1})).location()
     assert decoded == location
     assert location_fields(decoded) == fields
 
 
-def test_older_nodes_send_a_file_as_url() -> None:
-    question = NameQuestion.model_validate_json('{"url": "https://files.test/a", "hops": 0}')
-    assert question.location() == FileAtUrl("https://files.test/a", requester=Requester.NODE)
-
-
 @pytest.mark.parametrize(
-    "text", ["[]", '{"file": "a"}', '{"hops": 0}', '{"hops": 0, "file": 1}', '{"hops": 0, "hub": "a", "target": "b"}']
+    "text",
+    ["[]", '{"file_url": "a"}', '{"hops": 0}', '{"hops": 0, "file_url": 1}', '{"hops": 0, "hub": "a", "target": "b"}'],
 )
 def test_an_invalid_question_is_refused(text: str) -> None:
     with pytest.raises(ValueError, match=r"validation error|incomplete"):

@@ -1,4 +1,4 @@
-"""What nodes say about prepared images. The literals are those of releases: see docs/development/design.md, Formats."""
+"""What nodes say about prepared images (docs/development/design.md, Formats)."""
 
 import platform
 
@@ -16,7 +16,6 @@ def test_advertisements_about_prepared_images(monkeypatch: pytest.MonkeyPatch) -
     monkeypatch.setattr(platform, "machine", lambda: "aarch64")
     image = ImageReference.parse(f"reg.test/team/app:v1@{DIGEST}")
     assert formats.HAS_GOALS == "has goals"
-    assert formats.FOLLOWS_PULLS == "follows pulls in progress"
     assert formats.uses(image) == "uses reg.test/team/app on linux/arm64"
     assert formats.pulls(image) == f"pulls reg.test/team/app@{DIGEST}"
     assert formats.has_pulled(image) == f"has pulled reg.test/team/app@{DIGEST}"

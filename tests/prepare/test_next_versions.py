@@ -134,33 +134,6 @@ async def test_a_notice_waits_for_its_senders_advertisements_for_a_limited_time(
     assert node.wanted == []
 
 
-class OlderNode(Node):
-    """A node of 0.4.0, which has only these facts."""
-
-    def publish(self, topic: str, advertisements: Iterable[str]) -> None:
-        self.advertisements = {
-            advertisement for advertisement in advertisements if advertisement.startswith(("uses ", "knows "))
-        }
-
-
-@in_virtual_time
-async def test_an_older_node_gets_and_sends_notices_after_the_pull() -> None:
-    cluster = cluster_of(2)
-    first, second = cluster
-    older = OlderNode(cluster, "*")
-    older.pull(version(1), age=NEW_SECONDS)
-    first.versions.pull_began(version(2))
-    await run_for(cluster, 10)
-    assert older.notices == 0
-    first.pull(version(2))
-    await run_for(cluster, 10)
-    assert (older.notices, older.wanted) == (1, [version(2)])
-    older.pull(version(3))
-    await run_for(cluster, 100)
-    assert second.wanted == [version(2), version(3)]
-    assert not second.versions.is_being_pulled(version(3))
-
-
 @in_virtual_time
 async def test_an_update_costs_one_notice_for_each_node_that_uses_the_repository() -> None:
     cluster = cluster_of(100)

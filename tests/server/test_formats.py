@@ -1,4 +1,4 @@
-"""How a process of another release takes over. See docs/development/design.md, Formats."""
+"""How the next process takes over. See docs/development/design.md, Formats."""
 
 import asyncio
 import socket

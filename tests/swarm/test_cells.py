@@ -40,7 +40,7 @@ def test_no_node_is_asked_by_more_than_some_dozens(count: int, zones: int) -> No
     for_tag: Counter[Member] = Counter()
     for live_members in member_views(count, zones).values():
         owners = live_members.owners(HASH)
-        assert owners[-1] == live_members.members.owner(HASH, zone=None), "as for older nodes"
+        assert owners[-1] == live_members.members.owner(HASH, zone=None), "the last owner is that of the whole cluster"
         assert {owner.zone for owner in owners[:-1]} <= {live_members.me.zone}
         for asker, owner in zip([live_members.me, *owners], owners, strict=False):
             askers[owner].add(asker)

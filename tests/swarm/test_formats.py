@@ -1,7 +1,4 @@
-"""Requests for chunks, and the homes of chunks.
-
-The literals are those of releases: see docs/development/design.md, Formats.
-"""
+"""Requests for chunks, and the homes of chunks (docs/development/design.md, Formats)."""
 
 import asyncio
 import random
@@ -46,7 +43,6 @@ def test_headers() -> None:
         "NODE_HEADER": "X-MS-Peerd-Node",
         "CHUNKS_HEADER": "X-MS-Peerd-Chunks",
         "ALTERNATES_HEADER": "X-MS-Peerd-Alternates",
-        "UPLOADS_HEADER": "X-MS-Peerd-Uploads",
         "RECEIVED_HEADER": "X-MS-Peerd-Received",
         "CHECKSUM_HEADER": "X-MS-Peerd-Checksum",
         "RUN_HEADER": "X-MS-Peerd-Run",
@@ -67,7 +63,7 @@ def test_path_of_a_private_key() -> None:
     assert protocol.content_path(ContentKey("sha256:a@!hub.test:443")) == "/contents/sha256:a@%21hub.test:443"
 
 
-def test_sizes_above_which_older_nodes_reject_a_request() -> None:
+def test_sizes_above_which_nodes_reject_a_request() -> None:
     assert protocol.CHUNK_SIZE_MAX == 64 << 20
     assert protocol.DOCUMENT_SIZE_MAX == 64 << 10
     assert protocol.FIELD_CHUNKS_MAX == 32_768
@@ -260,7 +256,6 @@ async def test_chunks_are_sent(listener: PeerListener) -> None:
         "content-length": "8",
         "content-range": "bytes 0-7/8",
         "x-ms-peerd-chunks": "0:Aw==",
-        "x-ms-peerd-uploads": "1",
     }
 
 
@@ -271,11 +266,11 @@ async def test_lease_is_granted_to_the_first_node_only(listener: PeerListener) -
 
     assert await ask("node-1", b'{"without": [], "chunk": null, "until": 12}') == (
         409,
-        {"x-ms-peerd-uploads": "0", "content-length": "0", "x-ms-peerd-run": "12"},
+        {"content-length": "0", "x-ms-peerd-run": "12"},
     )
     assert await ask("node-2", b'{"without": []}') == (
         423,
-        {"x-ms-peerd-uploads": "0", "x-ms-peerd-alternates": "node-1", "content-length": "0"},
+        {"x-ms-peerd-alternates": "node-1", "content-length": "0"},
     )
     assert (await ask("node-2", b'{"without": ["node-1"]}'))[0] == 409
 

@@ -107,7 +107,7 @@ async def run_from(listener: PeerListener, key: ContentKey, data: bytes, first: 
 @pytest.mark.parametrize(
     ("first", "until", "expected"),
     [
-        pytest.param(0, "", 1, id="an older node asks"),
+        pytest.param(0, "", 1, id="no header"),
         pytest.param(0, "many", 1, id="invalid"),
         pytest.param(0, str(3 * CHUNK), 3, id="as requested"),
         pytest.param(0, str(3 * CHUNK - 1), 2, id="only whole chunks"),

@@ -51,8 +51,8 @@ class Upstream:
         return b"answer"
 
 
-def question(**fields: object) -> tuple[Request, bytes]:
-    return Request({"type": "http"}), json.dumps({"hops": 0, **fields}).encode()
+def question() -> tuple[Request, bytes]:
+    return Request({"type": "http"}), json.dumps({"hops": 0}).encode()
 
 
 @in_virtual_time
@@ -60,11 +60,6 @@ async def test_response_is_202_while_upstream_is_slow() -> None:
     upstream = Upstream(2.5 * ASK_AGAIN_SECONDS)
     handler = _answering(upstream.answer)
     for asked in (1, 2):
-        statuses = [(await handler(*question(waits=True))).status_code for _ in range(3)]
+        statuses = [(await handler(*question())).status_code for _ in range(3)]
         assert statuses == [202, 202, 200]
         assert upstream.asked == asked
-
-
-@in_virtual_time
-async def test_older_nodes_get_one_response() -> None:
-    assert (await _answering(Upstream(10).answer)(*question())).body == b"answer"

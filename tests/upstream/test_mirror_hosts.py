@@ -227,7 +227,7 @@ async def test_no_token_server_is_named_until_a_too_trusting_file_is_rewritten(
     hosts.scripts |= {"cache": always(response(404)), "registry": always(response(401, WWW_Authenticate=challenge))}
     mirror = hosts_toml.Mirror("http://127.0.0.1:5000", hosts.registry.url, registry=NAME)
     current = hosts_toml.install(f'server = "{hosts.registry.url}"\n[host."{hosts.cache.url}"]\n{setting}\n', mirror)
-    earlier = current.replace('dial_timeout = "15s"', setting)  # As 0.3.0 wrote it.
+    earlier = current.replace('dial_timeout = "15s"', setting)  # In peerd's own table.
     registries = {NAME: hosts.registry.url} if is_located else {}
     config = UpstreamConfig(registries, registry_hosts=partial(registry_hosts, [tmp_path], node=NODE))
     for text, expected in ((earlier, None), ("[unreadable", None), (hosts_toml.install(earlier, mirror), challenge)):

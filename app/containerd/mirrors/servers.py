@@ -63,7 +63,7 @@ def _trusts_too_much(text: str, registry: str, node: Address) -> bool:
     """Return whether a host table for this node has a `ca`, `client` or `skip_verify` that another server lacks.
 
     That is unsafe, because containerd could send the other server's pull secret with these TLS settings (see
-    `shared_tls`). peerd 0.3.0 wrote such files. Raises HostsTomlRefused or ValueError if the text is invalid.
+    `shared_tls`). Raises HostsTomlRefused or ValueError if the text is invalid.
     """
     document = hosts_toml.parse(text)
     default = RegistryName(registry).server or registry

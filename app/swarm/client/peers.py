@@ -243,7 +243,7 @@ class Peers:
 
         A replica advertises two keys: the ordinary key, and a second key that says that it keeps the content. Requiring
         both removes nearly all false positives of the Bloom filters, which would outnumber the replicas in a large
-        cluster. peerd 0.5.0 and older do not advertise the second key.
+        cluster.
         """
         names: list[str] = []
         for text in texts:

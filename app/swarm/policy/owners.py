@@ -18,7 +18,7 @@ alive. So the request cannot travel in a circle. The owners that a node asks for
 exception is the *former owner*, which is asked last, and only while the cluster's owner is a new node. Nodes that do
 not know the new node yet get their leases from the former owner.
 
-Nodes of different releases must find the same owners, so the hashes and scores must not change
+During a rolling upgrade, all nodes must find the same owners, so the hashes and scores must match the last release's
 (docs/development/design.md, Formats).
 """
 

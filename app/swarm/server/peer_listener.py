@@ -400,7 +400,6 @@ class PeerListener:
             protocol.CHUNKS_HEADER: protocol.write_bits(
                 entry.bits, entry.meta.chunks, span.start // entry.meta.chunk_size
             ),
-            protocol.UPLOADS_HEADER: str(self._admission.in_flight),
         }
         return [(name.encode("ascii"), value.encode("ascii")) for name, value in headers.items()]
 
@@ -429,7 +428,7 @@ class PeerListener:
         If the reason is that this node is still hashing a blob in containerd's store, `hashed` is that blob's key, and
         the response reports the progress.
         """
-        headers = {protocol.UPLOADS_HEADER: str(self._admission.in_flight)}
+        headers: dict[str, str] = {}
         if status == 202 and entry is not None:
             headers[protocol.RECEIVED_HEADER] = str(self._reported_bytes(entry))
         if hashed and self._store is not None:

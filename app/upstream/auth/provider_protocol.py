@@ -122,8 +122,8 @@ class Provider(_PluginDocument):
     def identity(self) -> str:
         """A stable text that identifies this provider, and is used in place of its changing passwords.
 
-        The records of who may read an image store a hash of this text, so its format must not change
-        (docs/development/design.md, Formats). Nodes with the same configuration have the same text.
+        The records of who may read an image store a hash of this text. A migration cannot convert a hash, so another
+        format would invalidate those records. Nodes with the same configuration have the same text.
 
         The text is not secret, so a client must not be able to send it as a credential. It therefore begins with NUL,
         which an HTTP header cannot contain.

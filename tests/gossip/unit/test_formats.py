@@ -1,4 +1,4 @@
-"""What members send each other. The literals are those of releases: see docs/development/design.md, Formats.
+"""What members send each other (docs/development/design.md, Formats).
 
 The hashes of keys and members are pinned in `test_bloom` and `test_roster`.
 """
