@@ -27,10 +27,6 @@ NODES_AT_ONCE = 6
 slots free for other calls."""
 
 
-class UnknownToNode(SourceUnavailable):
-    """The node has responded with 404: it does not know the call, or does not know the requested job."""
-
-
 class OtherNodes:
     """Sends calls to the other live nodes. Without `gossip`, there are no other nodes."""
 
@@ -58,7 +54,7 @@ class OtherNodes:
     async def ask(self, name: str, call: Call[Asked, Answered], request: Asked) -> Answered:
         """Queue a call to one node, and return its response.
 
-        Raises UnknownToNode for a 404, and another SourceError if the node fails or is busy.
+        Raises SourceError if the node fails, is busy, or does not know the call or the requested job.
         """
         async with self._slots:
             return await self._send(name, call, request)
@@ -71,7 +67,7 @@ class OtherNodes:
             return await call.send(self._client, member, request, seconds)
         except Declined as error:
             if error.reply.kind is ReplyKind.LACKS:
-                raise UnknownToNode(f"{name} does not know the instruction; it has probably restarted") from error
+                raise SourceUnavailable(f"{name} does not know the instruction; it has probably restarted") from error
             raise SourceUnavailable(f"{name} is running too many instructions; try again later") from error
 
     async def ask_all(
