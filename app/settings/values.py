@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import Annotated, Final, Self
 from urllib.parse import urlsplit
 
+import durationpy
 from pydantic import AfterValidator, BeforeValidator, ValidationInfo
 
 from app import docker_hub
@@ -44,8 +45,9 @@ _SIZE_UNITS: Final = {
     "k": 10**3, "K": 10**3, "M": 10**6, "G": 10**9, "T": 10**12,
     "Ki": 2**10, "Mi": 2**20, "Gi": 2**30, "Ti": 2**40,
 }  # fmt: skip
-_DURATION_UNITS: Final = {"": 1.0, "ms": 0.001, "s": 1.0, "m": 60.0, "h": 3600.0, "d": 86400.0}
 _QUANTITY: Final = re.compile(r"(\d+(?:\.\d+)?)\s*([A-Za-z]*)")
+# durationpy alone would accept `-1s` and `1h!30m`, and would read the typo `5mm` as five months.
+_DURATION: Final = re.compile(r"(?P<seconds>\d+(\.\d+)?)|(\d+(\.\d+)?\s*(ms|s|m|h|d))+")
 
 
 def parse_size(text: str) -> int:
@@ -72,17 +74,12 @@ def parse_duration(text: str) -> float:
 
     A number without a unit is in seconds.
     """
-    seconds = 0.0
-    position = 0
-    stripped = text.strip()
-    while match := _QUANTITY.match(stripped, position):
-        if match[2] not in _DURATION_UNITS or (match[2] == "" and match.span() != (0, len(stripped))):
-            break
-        seconds += float(match[1]) * _DURATION_UNITS[match[2]]
-        position = match.end()
-    if position == 0 or position != len(stripped):
+    if not (match := _DURATION.fullmatch(text.strip())):
         raise ValueError("is not a duration")
-    return seconds
+    try:
+        return durationpy.from_str(f"{match[0]}s" if match["seconds"] else "".join(text.split())).total_seconds()
+    except ValueError:
+        raise ValueError("is too long") from None
 
 
 def format_size(size: int) -> str:

@@ -72,10 +72,18 @@ def test_rate_may_end_with_per_second() -> None:
         pytest.param("5m", 300, id="minutes"),
         pytest.param("1h30m", 5400, id="several units"),
         pytest.param("0.5h", 1800, id="fraction"),
+        pytest.param("0.25", 0.25, id="fraction without a unit"),
+        pytest.param("7d", 604_800, id="days"),
+        pytest.param(" 5 m ", 300, id="spaces"),
     ],
 )
 def test_duration_is_parsed(text: str, seconds: float) -> None:
     assert parse_duration(text) == seconds
+
+
+def test_duration_beyond_any_date_is_refused() -> None:
+    with pytest.raises(ValueError, match=r"^is too long$"):
+        parse_duration("9999999999d")
 
 
 @pytest.mark.parametrize(
@@ -133,7 +141,7 @@ def test_url_is_not_a_host_pattern() -> None:
 INVALID = {
     parse_size: ("is not a size", ["", "MiB", "-1", "64MIB", "1Gb", "64 parrots", "1e6", "0x10"]),
     Reserve.parse: (r"is not|has neither", ["100%", "-1%", "%", "20", "0.2", "much"]),
-    parse_duration: ("is not a duration", ["", "s", "-1s", "5 minutes", "1m30", "30s!"]),
+    parse_duration: ("is not a duration", ["", "s", "-1s", "5 minutes", "1m30", "30s!", "1h!30m", "5mm", "1 0s"]),
     Address.parse: (
         r"has |is not ",
         ["5000", ":5000", "127.0.0.1", "::1:5000", "[::1]", "[a]:1", "1.2.3.999:1", "a:70000", "a b:1", ""],

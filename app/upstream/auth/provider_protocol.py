@@ -11,6 +11,7 @@ from collections.abc import Iterable
 from fnmatch import fnmatchcase
 from typing import Annotated, Any, Literal, Self
 
+import durationpy
 import yaml
 from pydantic import BaseModel, BeforeValidator, ConfigDict, Field, ValidationError, model_validator
 from pydantic.alias_generators import to_camel
@@ -19,9 +20,6 @@ from app import docker_hub
 from app.upstream.auth.credentials import Credential
 
 _DOCKER_HUB_KEY = "index.docker.io"
-# Go's `time.ParseDuration`, which takes both the micro sign and the Greek letter.
-_UNIT_SECONDS = {"ns": 1e-9, "us": 1e-6, "\u00b5s": 1e-6, "\u03bcs": 1e-6, "ms": 1e-3, "s": 1.0, "m": 60.0, "h": 3600.0}
-_DURATION_TERM = rf"([0-9]+(?:\.[0-9]*)?|\.[0-9]+)({'|'.join(_UNIT_SECONDS)})"
 
 
 def _seconds(duration: object) -> float:
@@ -29,11 +27,10 @@ def _seconds(duration: object) -> float:
 
     The result may be negative, because some plugins subtract a margin from the time until expiry.
     """
-    text = str(duration)
-    if not re.fullmatch(f"[-+]?(0|({_DURATION_TERM})+)", text):
-        raise ValueError("is not a duration")
-    seconds = sum(float(number) * _UNIT_SECONDS[unit] for number, unit in re.findall(_DURATION_TERM, text))
-    return -seconds if text.startswith("-") else seconds
+    try:
+        return durationpy.from_str(str(duration)).total_seconds()
+    except ValueError:  # Its message would quote the document.
+        raise ValueError("is not a duration") from None
 
 
 _Seconds = Annotated[float, BeforeValidator(_seconds)]
