@@ -9,10 +9,10 @@ import math
 import re
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
-from email.utils import mktime_tz, parsedate_tz
 from typing import Literal
 
 from app.content.file_headers import Fields, directives_in
+from app.content.http_date import parse_http_date
 from app.content.json_text import Count
 
 StatusAndHeaders = tuple[int, Mapping[str, str]]
@@ -136,7 +136,7 @@ def for_client(headers: Fields, freshness: Freshness, age_seconds: float) -> Fie
 
 def _of_response(status: int, headers: Mapping[str, str], asked_at: float, now: float) -> Freshness:
     directives = directives_in(headers.get("cache-control", ""))
-    date = _time(headers.get("date", "")) or now
+    date = parse_http_date(headers.get("date")) or now
     age = int(max(now - date, _seconds(headers.get("age", "").partition(",")[0]) + now - asked_at))  # Section 4.2.3.
 
     def left(*names: str) -> int | None:
@@ -151,7 +151,8 @@ def _of_response(status: int, headers: Mapping[str, str], asked_at: float, now: 
             if name in directives:
                 return max(0, _seconds(directives[name]) - age)
         if "expires" in headers:
-            return max(0, int(_time(headers["expires"]) - date) - age)
+            expires = parse_http_date(headers["expires"])
+            return 0 if expires is None else max(0, int(expires - date) - age)
         return None
 
     shared = left("s-maxage", "max-age")
@@ -171,12 +172,3 @@ def _seconds(text: str) -> int:
     """Parse a number of seconds in a header. Returns 0 if it is invalid."""
     digits = text.strip('" ')
     return int(min(float(digits), _SECONDS_MAX)) if digits.isascii() and digits.isdigit() else 0
-
-
-def _time(text: str) -> float:
-    """Parse a date in a header into seconds since the epoch. Returns 0 if it is invalid."""
-    try:
-        parts = parsedate_tz(text)
-        return 0.0 if parts is None else float(mktime_tz(parts))
-    except (ValueError, OverflowError):
-        return 0.0

@@ -3,8 +3,8 @@
 import re
 import time
 from collections.abc import Mapping
-from datetime import UTC, datetime
-from email.utils import parsedate_to_datetime
+
+from app.content.http_date import parse_http_date
 
 # `RateLimit: "resolvers";r=0;t=55`, which the Hugging Face Hub sends instead of Retry-After: no requests remain for
 # 55 s (draft-ietf-httpapi-ratelimit-headers).
@@ -22,8 +22,5 @@ def retry_after_seconds(headers: Mapping[str, str]) -> float | None:
         seconds = float(value[:18])
         # Docker Hub has been seen to send a Unix time here.
         return max(0.0, seconds - time.time()) if seconds >= _UNIX_TIME_MIN else seconds
-    try:
-        moment = parsedate_to_datetime(value)
-    except (ValueError, OverflowError):
-        return None
-    return max(0.0, (moment.replace(tzinfo=moment.tzinfo or UTC) - datetime.now(UTC)).total_seconds())
+    date = parse_http_date(value)
+    return None if date is None else max(0.0, date - time.time())

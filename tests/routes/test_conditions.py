@@ -104,7 +104,7 @@ def test_any_header_value_is_accepted(header: str, last_modified: str) -> None:
         pytest.param("yesterday", CHANGED, True, id="an invalid time is ignored"),
         pytest.param(FAR, CHANGED, True, id="a year that Python cannot represent"),
         pytest.param(CHANGED, FAR, True, id="such a year of upstream"),
-        pytest.param("Wed, 21 Oct 2015 07:28:00 -0000", CHANGED, True, id="a time without a known zone is ignored"),
+        pytest.param("Wed Oct 21 07:28:00 2015", CHANGED, False, id="a time without a zone is in UTC"),
     ],
 )
 def test_if_modified_since(header: str | None, last_modified: str | None, holds: bool) -> None:

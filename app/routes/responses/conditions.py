@@ -6,9 +6,9 @@ back in the same form.
 
 import re
 from collections.abc import Callable
-from datetime import datetime
-from email.utils import parsedate_to_datetime
 from operator import eq, gt
+
+from app.content.http_date import parse_http_date
 
 _TAG = re.compile(r'(?:W/)?"[^"]*"')
 
@@ -64,14 +64,10 @@ def if_range_holds(header: str | None, etag: str | None, last_modified: str | No
     return _compare(eq, text, last_modified) is True
 
 
-def _compare(relation: Callable[[datetime, datetime], bool], time: str | None, other: str | None) -> bool | None:
+def _compare(relation: Callable[[float, float], bool], time: str | None, other: str | None) -> bool | None:
     """Return `relation(time, other)` for two HTTP dates, or None if either date is missing or invalid."""
-    if time is None or other is None:
-        return None
-    try:
-        return relation(parsedate_to_datetime(time), parsedate_to_datetime(other))
-    except (TypeError, ValueError, OverflowError):
-        return None
+    first, second = parse_http_date(time), parse_http_date(other)
+    return None if first is None or second is None else relation(first, second)
 
 
 def _tags(header: str) -> list[str]:
