@@ -11,6 +11,8 @@ from collections.abc import Iterable, Iterator
 from dataclasses import replace
 from pathlib import Path
 
+from cachetools import FIFOCache
+
 from app.cache.layout import FRAGMENT_BYTES, ORDER_FILE, read_whole, write_whole
 from app.cache.open_file import MemoryFile, Slice
 from app.content.byte_range import ByteRange
@@ -157,7 +159,7 @@ class AccessTrace:
     def __init__(self, fragments: list[int]) -> None:
         self.fragments = dict.fromkeys(fragments)
         self.is_saved = True
-        self._streaks: dict[int, int] = {}
+        self._streaks: FIFOCache[int, int] = FIFOCache(STREAKS_MAX)
 
     @classmethod
     def load(cls, folder: Path | None, size: int) -> "AccessTrace":
@@ -183,8 +185,6 @@ class AccessTrace:
         """
         before = self._streaks.pop(start, 0)
         streak = self._streaks[stop] = before + stop - start
-        if len(self._streaks) > STREAKS_MAX:
-            del self._streaks[next(iter(self._streaks))]
         if streak > (STREAK_BYTES_MAX if before else RANDOM_READ_BYTES_MAX):
             return streak
         for fragment in range(start // FRAGMENT_BYTES, (stop - 1) // FRAGMENT_BYTES + 1):

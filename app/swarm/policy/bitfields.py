@@ -6,7 +6,7 @@ need more requests for each chunk (docs/development/swarm.md has the simulation)
 """
 
 import random
-from collections.abc import Callable, Hashable
+from collections.abc import Callable, Hashable, MutableMapping
 
 from cachetools import FIFOCache
 
@@ -27,20 +27,17 @@ class Bitfields:
 
     def __init__(self, rng: random.Random) -> None:
         self._rng = rng
-        # The inner dictionaries are plain ones, because they are iterated for each chunk.
-        self._contents: FIFOCache[str, dict[str, int]] = FIFOCache(CONTENTS_MAX)
+        self._contents: FIFOCache[str, FIFOCache[str, int]] = FIFOCache(CONTENTS_MAX)
         self._crowds: FIFOCache[Hashable, tuple[int, float]] = FIFOCache(CONTENTS_MAX)
 
-    def _of(self, content: str) -> dict[str, int]:
+    def _of(self, content: str) -> MutableMapping[str, int]:
         return self._contents.get(content) or {}
 
     def learn(self, content: str, member: str, bits: int) -> None:
         """Store the bit field that a node has sent."""
-        known = self._contents[content] = self._of(content)
-        known.pop(member, None)
+        known = self._contents[content] = self._contents.get(content) or FIFOCache(MEMBERS_MAX)
+        known.pop(member, None)  # Iteration then yields the nodes in the order of their latest bit fields.
         known[member] = bits
-        if len(known) > MEMBERS_MAX:
-            del known[next(iter(known))]
 
     def forget(self, content: str, member: str) -> None:
         """Remove a node's bit field for one blob, because the node has failed or sent false data."""

@@ -29,6 +29,8 @@ from hashlib import blake2b
 from heapq import nlargest
 from itertools import compress, takewhile
 
+from cachetools import FIFOCache
+
 from peerd_gossip import Member
 
 _MASK = (1 << 64) - 1
@@ -61,7 +63,7 @@ class Rendezvous:
         # Sorted by name, so that nodes with equal scores have the same order everywhere.
         self.members = tuple(sorted(members, key=lambda member: member.name))
         self._by_zone: dict[str | None, tuple[Sequence[Member], Sequence[int]]] = {}
-        self._orders: dict[tuple[str | None, int], list[Member]] = {}
+        self._orders: FIFOCache[tuple[str | None, int], list[Member]] = FIFOCache(ORDERS_REMEMBERED_MAX)
         self._cells: dict[tuple[str, int, int], Rendezvous] = {}
 
     def __repr__(self) -> str:
@@ -81,8 +83,6 @@ class Rendezvous:
         ]
         order = [members[-place] for _, place in nlargest(first, zip(scores, range(0, -len(scores), -1), strict=True))]
         if first == FIRST_REMEMBERED:
-            if len(self._orders) >= ORDERS_REMEMBERED_MAX:
-                self._orders.clear()
             self._orders[zone, chunk] = order
         return order
 
