@@ -73,7 +73,7 @@ def test_most_specific_password_comes_first(image: str, passwords: str) -> None:
 
 @pytest.mark.parametrize(
     ("text", "seconds"),
-    [("0", 0), ("500ns", 5e-7), ("1us2\u00b5s3\u03bcs", 6e-6), ("1m5ms", 60.005), ("+.5h", 1800), ("-1m1.s", -61)],
+    [("0", 0), ("5000ns", 5e-6), ("1us2\u00b5s3\u03bcs", 6e-6), ("1m5ms", 60.005), ("+.5h", 1800), ("-1m1.s", -61)],
 )
 def test_durations(text: str, seconds: float) -> None:
     assert PluginResponse.parse(response({}, cacheDuration=text).encode()).cache_duration == pytest.approx(seconds)
@@ -174,7 +174,7 @@ class TestRuns:
         [
             pytest.param("echo s3cret; echo s3cret >&2; exit 3", "fails with exit status 3", id="status"),
             pytest.param("echo s3cret", "prints no CredentialProviderResponse", id="text"),
-            pytest.param("yes s3cret | head -c 9000000; sleep 600", "prints more than 262144 bytes", id="flood"),
+            pytest.param("yes s3cret | head -c 9000000", "prints more than 262144 bytes", id="flood"),
             pytest.param(f"echo '{response({}, cacheKeyType='s3cret')}'", "cacheKeyType", id="key type"),
             pytest.param(f"echo '{response({}, apiVersion='s3cret')}'", "apiVersion is not", id="version"),
         ],

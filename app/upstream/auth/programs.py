@@ -1,13 +1,10 @@
 """Runs a program that prints a password: a credential helper, or a plugin of the kubelet."""
 
 import os
-import select
 import signal
-import time
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from subprocess import DEVNULL, PIPE, Popen, TimeoutExpired
-from typing import IO, cast
 
 _OUTPUT_BYTES_MAX = 256 * 1024
 
@@ -33,7 +30,6 @@ def output_of(command: Sequence[str], request: bytes, variables: Mapping[str, st
     try:
         process = Popen(  # noqa: S603 -- the operator's own file names it
             command,
-            bufsize=0,
             stdin=PIPE,
             stdout=PIPE,
             stderr=DEVNULL,
@@ -46,39 +42,15 @@ def output_of(command: Sequence[str], request: bytes, variables: Mapping[str, st
         raise ProgramFailed("cannot be run: an argument or an environment variable is invalid") from None
     with process:
         try:
-            output = _communicate(process, request, seconds_max)
-        except ProgramFailed:
-            _kill_group(process)
-            raise
+            output, _ = process.communicate(request, seconds_max)
         except TimeoutExpired:
             _kill_group(process)
             raise ProgramFailed(f"does not finish within {seconds_max:g} s") from None
+    if len(output) > _OUTPUT_BYTES_MAX:
+        raise ProgramFailed(f"prints more than {_OUTPUT_BYTES_MAX} bytes")
     if process.returncode != 0:
         raise ProgramFailed(f"fails with exit status {process.returncode}", output)
     return output
-
-
-def _communicate(process: Popen[bytes], request: bytes, seconds_max: float) -> bytes:
-    """Send `request` to the process, and return its output once it has ended.
-
-    This replaces `Popen.communicate`, which cannot limit the size of the output. Writing does not block, because a
-    request contains only one name, and fits into the pipe.
-    """
-    stdin, stdout = cast("tuple[IO[bytes], IO[bytes]]", (process.stdin, process.stdout))
-    deadline = time.monotonic() + seconds_max
-    with suppress(BrokenPipeError), stdin:
-        stdin.write(request)
-    readable = select.poll()
-    readable.register(stdout, select.POLLIN)
-    output = b""
-    while len(output) <= _OUTPUT_BYTES_MAX:
-        if not readable.poll(max(deadline - time.monotonic(), 0) * 1000):
-            raise TimeoutExpired(process.args, seconds_max)
-        if not (more := stdout.read(_OUTPUT_BYTES_MAX)):
-            process.wait(deadline - time.monotonic())
-            return output
-        output += more
-    raise ProgramFailed(f"prints more than {_OUTPUT_BYTES_MAX} bytes")
 
 
 def _kill_group(process: Popen[bytes]) -> None:
