@@ -15,6 +15,7 @@ import httpx
 from app.api_client.byte_counter import ByteCounter
 from app.api_client.node import NodeClient, NodeRefused, NodeUnreachable, fault_text
 from app.api_client.sinks import WriteFailed
+from app.backoff import backoff_seconds
 from app.content.byte_range import ContentRange
 from app.content.digest import Digest
 from app.errors import ContentChanged, DigestMismatch, PeerdError, Unobtainable
@@ -96,7 +97,8 @@ def fetch(node: NodeClient, item: DownloadTarget, sink: BinaryIO | None, counter
             raise failure
         counter.resumed(item.name, body.offset, str(failure))
         retry_after = failure.retry_after_seconds if isinstance(failure, NodeRefused) else None
-        node.requests.pause(min(_PAUSE_SECONDS_MAX, retry_after if retry_after is not None else 0.1 * 2**idle_attempts))
+        pause = backoff_seconds(idle_attempts, first=0.1) if retry_after is None else retry_after
+        node.requests.pause(min(pause, _PAUSE_SECONDS_MAX))
 
 
 class _ResumableDownload:

@@ -25,6 +25,7 @@ from dataclasses import dataclass, field
 from typing import Generic, TypeVar
 from weakref import WeakValueDictionary
 
+from app.backoff import backoff_seconds
 from app.content.key import ContentKey
 from app.content.requester import Requester
 from app.content.source import Content, Demand
@@ -135,7 +136,7 @@ class Host:
         self.parallelism = Parallelism()
         self._prefetches = 0
         self._cap = TRANSFERS_MAX
-        self._cap_seconds = CAP_SECONDS
+        self._caps_in_a_row = 0
         self._uncapping: asyncio.TimerHandle | None = None
         self._refused: set[ContentKey] = set()
         self._running: dict[Demand, Callable[[], None]] = {}
@@ -197,14 +198,15 @@ class Host:
                 del self._running[demand]
             if min(at_once, parallelism.running) > self._cap:
                 self._cap = TRANSFERS_MAX
-                self._cap_seconds = CAP_SECONDS
+                self._caps_in_a_row = 0
                 self._uncap()
 
     def _limit(self, key: ContentKey) -> None:
         if self._uncapping is None:
-            self._uncapping = asyncio.get_running_loop().call_later(self._cap_seconds, self._uncap)
+            seconds = backoff_seconds(self._caps_in_a_row, first=CAP_SECONDS, longest=CAP_SECONDS_MAX)
+            self._uncapping = asyncio.get_running_loop().call_later(seconds, self._uncap)
             self._cap = TRANSFERS_MAX
-            self._cap_seconds = min(2 * self._cap_seconds, CAP_SECONDS_MAX)
+            self._caps_in_a_row += 1
         self._cap = max(1, min(self._cap, self.parallelism.running - 1))
         self._refused.add(key)
 

@@ -35,6 +35,7 @@ from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext, suppress
 from dataclasses import dataclass, field
 
+from app.backoff import backoff_seconds
 from app.cache.chunk_cache import ChunkCache
 from app.cache.entry import Entry
 from app.concurrency.tasks import Tasks
@@ -77,7 +78,7 @@ def busy_seconds(postponed: int, fetch_seconds: float) -> float:
     successful range fetch took.
     """
     longest = min(max(BUSY_SHARE * fetch_seconds, BUSY_SECONDS_MAX), SLOW_BUSY_SECONDS_MAX)
-    return longest * min(BUSY_SECONDS / BUSY_SECONDS_MAX * (1 << min(postponed, 10)), 1.0)
+    return backoff_seconds(postponed, first=longest * BUSY_SECONDS / BUSY_SECONDS_MAX, longest=longest)
 
 
 def _is_postponed(fill: Fill) -> bool:

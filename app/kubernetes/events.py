@@ -16,6 +16,7 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
+from app.backoff import backoff_seconds
 from app.kubernetes.lifecycle import Occurrence, Reason
 
 SERVICE_ACCOUNT = Path("/var/run/secrets/kubernetes.io/serviceaccount")
@@ -150,7 +151,7 @@ class EventQueue:
         self._rng = rng
         self._latest: dict[Reason, PodEvent] = {}
         self._bucket_full_at = self._retry_at = -math.inf
-        self._backoff_seconds = BACKOFF_SECONDS_FIRST
+        self._failures = 0
 
     @property
     def due_at(self) -> float:
@@ -173,7 +174,7 @@ class EventQueue:
         """Remove an event that was written, or that the server will never accept."""
         self.pending = [other for other in self.pending if other is not event]
         self._bucket_full_at = max(self._bucket_full_at, now) + WRITE_SECONDS
-        self._backoff_seconds = BACKOFF_SECONDS_FIRST
+        self._failures = 0
 
     def failed(self, error: Unavailable | PermissionError, *, now: float) -> None:
         """Record a failed write, and delay the next attempt.
@@ -191,9 +192,10 @@ class EventQueue:
         elif self.is_closing:
             delay = BACKOFF_SECONDS_CLOSING
         else:
-            delay = max(self._backoff_seconds * jitter, min(error.retry_after_seconds, RETRY_AFTER_SECONDS_MAX))
+            pause = backoff_seconds(self._failures, first=BACKOFF_SECONDS_FIRST, longest=BACKOFF_SECONDS_MAX)
+            delay = max(pause * jitter, min(error.retry_after_seconds, RETRY_AFTER_SECONDS_MAX))
         self._retry_at = now + delay
-        self._backoff_seconds = min(2 * self._backoff_seconds, BACKOFF_SECONDS_MAX)
+        self._failures += 1
 
     def close(self) -> None:
         """Lift the rate limit and the retry delay, so that the pending events are written before the node stops."""

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, TypeVar
 
 from pydantic import TypeAdapter, ValidationError
 
+from app.backoff import backoff_seconds
 from app.concurrency.tasks import Tasks
 from app.content.source import SourceKind
 from app.keep.keep_list.watch import ReadLabels
@@ -292,19 +293,20 @@ async def keep_untainted(
 
 async def _remove_taint(server: "ApiServer", key: str, report: _OnTaint = lambda _: None) -> None:
     """Remove the startup taint from the pod's node, retrying until that succeeds or the task is cancelled."""
-    pause = TAINT_CHECK_SECONDS
+    failures = 0
     is_logged = False
     while True:
         try:
             was_there = await _in_daemon_thread(partial(server.remove_taint, server.node, key))
         except (Unavailable, PermissionError) as error:
+            pause = backoff_seconds(failures, first=TAINT_CHECK_SECONDS, longest=TAINT_PAUSE_SECONDS_MAX)
             # A new node changes often, so the first attempts may conflict with those of other programs.
             if not is_logged and (isinstance(error, PermissionError) or pause == TAINT_PAUSE_SECONDS_MAX):
                 log.warning("cannot remove the taint %s from this Kubernetes node: %s; retrying", key, error)
                 report(str(error))
                 is_logged = True
             await asyncio.sleep(pause)
-            pause = min(pause * 2, TAINT_PAUSE_SECONDS_MAX)
+            failures += 1
         else:
             report(None)
             if was_there:

@@ -7,6 +7,7 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 from itertools import count
 
+from app.backoff import backoff_seconds
 from app.concurrency.tasks import Tasks
 from app.content.reference import ImageReference
 from app.errors import PeerdError
@@ -141,7 +142,7 @@ class Preparer:
                 if not isinstance(error, PeerdError | OSError):
                     log.exception("%s (prepared) failed", image)
                 self._report(Prepared(image, "failed", str(error) or type(error).__name__))
-                pause = min(RETRY_SECONDS * 2 ** min(failures, 20), self._pause_seconds_max)
+                pause = backoff_seconds(failures, first=RETRY_SECONDS, longest=self._pause_seconds_max)
                 await asyncio.sleep(pause * self._rng.uniform(0.9, 1.1))
             else:
                 return

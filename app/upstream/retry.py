@@ -41,6 +41,7 @@ from typing import TypeVar
 
 from cachetools import LRUCache, TTLCache
 
+from app.backoff import backoff_seconds
 from app.content.byte_range import ByteRange
 from app.content.retry_after import retry_after_seconds
 from app.content.source import Candidate, Sink, SourceKind
@@ -134,9 +135,8 @@ class CircuitBreakers:
         if retry_after_seconds:
             seconds = min(retry_after_seconds, _RETRY_AFTER_SECONDS_MAX)
         else:
-            seconds = min(_HOST_PAUSE_SECONDS * 2 ** min(count, 10), _HOST_PAUSE_SECONDS_MAX) * self._rng.uniform(
-                0.5, 1
-            )
+            seconds = backoff_seconds(count, first=_HOST_PAUSE_SECONDS, longest=_HOST_PAUSE_SECONDS_MAX)
+            seconds *= self._rng.uniform(0.5, 1)
         self.pauses[quota] = HostPause(since, now + seconds, bool(retry_after_seconds), count=count)
 
     def untrusted(self, quota: Hashable, error: UpstreamUntrusted) -> None:
@@ -220,7 +220,7 @@ class RetryPolicy:
 
     def pause_seconds(self, attempt: int) -> float:
         """Return a random pause before attempt number `attempt`, counted from 0. The first attempt has no pause."""
-        return self.rng.uniform(0, _PAUSE_SECONDS * 2**attempt) if attempt else 0.0
+        return self.rng.uniform(0, backoff_seconds(attempt, first=_PAUSE_SECONDS)) if attempt else 0.0
 
     def attempts(self, host: str, fetch: Fetch, chunk: int) -> Iterator[Candidate]:
         """Yield attempts to download chunk number `chunk`, until too many of them have failed without progress.

@@ -244,7 +244,7 @@ class SerfMembership:
                 is_logged = True
             if self._clock() - began < self._config.timing.settle_s:
                 await asyncio.sleep(pause)
-                pause = min(pause * 2, self._config.timing.restart_s * 10)
+                pause = _next_pause(pause, first=self._config.timing.restart_s)
 
     @asynccontextmanager
     async def _connected(self, me: Member) -> AsyncIterator[SerfClient]:
@@ -408,7 +408,7 @@ class SerfMembership:
                 # same time.
                 if self._agent_alone or self._nodes.attempts == 1:
                     join_at = self._clock() + pause
-                    pause = min(pause * 2, timing.join_s * 10)
+                    pause = _next_pause(pause, first=timing.join_s)
                 else:
                     join_at = self._clock() + min(timing.group_merge_s * len(self._live_agents), timing.merge_s)
                     pause = timing.join_s
@@ -458,3 +458,8 @@ def member_of(seen: SerfMember) -> Member | None:
         return Member(life=int(fields.pop("life")), **fields)
     except ValueError:
         return None
+
+
+def _next_pause(pause: float, *, first: float) -> float:
+    """Return the pause after another failure: twice as long, but at most ten times the `first` pause."""
+    return min(2 * pause, 10 * first)

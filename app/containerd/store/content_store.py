@@ -23,6 +23,7 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Self
 
+from app.backoff import backoff_seconds
 from app.cache.hashing import ChunkHash
 from app.cache.open_file import OpenFile
 from app.containerd.config import ContainerdVersion, find_content_dir
@@ -397,7 +398,8 @@ class ContainerdStore:
     async def _watch(self) -> None:
         """Connect, stay connected for as long as possible, and connect again, forever."""
         loop = asyncio.get_running_loop()
-        retry_seconds = self._timing.retry_seconds_min
+        timing = self._timing
+        failures = 0
         disconnected_at = loop.time()
         is_logged = False
         while True:
@@ -407,17 +409,18 @@ class ContainerdStore:
             except* ContainerdUnavailable as errors:
                 if self._api is not None:
                     disconnected_at = loop.time()
-                    retry_seconds = self._timing.retry_seconds_min
+                    failures = 0
                     is_logged = False
                 if not is_logged:
                     # Log only once until the next connection, because containerd may be missing for good.
                     _log.info("%s; peerd keeps looking for it", errors.exceptions[0])
                     is_logged = True
             self._api = None
-            if not self.has_files and loop.time() - disconnected_at > self._timing.grace_seconds:
+            if not self.has_files and loop.time() - disconnected_at > timing.grace_seconds:
                 self._set_shared(Inventory())
-            await asyncio.sleep(retry_seconds)
-            retry_seconds = min(2 * retry_seconds, self._timing.retry_seconds_max)
+            pause = backoff_seconds(failures, first=timing.retry_seconds_min, longest=timing.retry_seconds_max)
+            await asyncio.sleep(pause)
+            failures += 1
 
     async def _session(self, api: ContainerdApi) -> None:
         """Use one connection until it ends. Always raises ContainerdUnavailable."""

@@ -33,6 +33,7 @@ node may just be overloaded, and there are other chunks to prefetch.
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 
+from app.backoff import backoff_seconds
 from app.swarm.policy.cluster_view import ClusterView
 from app.swarm.policy.deadline import Deadline
 from app.swarm.policy.lease_path import LeasePath, NextHop
@@ -297,7 +298,7 @@ class PeerSelector:
                 self._leases.owner_failed()
 
     def _begin_round(self) -> None:
-        pause = min(ROUND_SECONDS * 2 ** min(self._rounds, 10), ROUND_SECONDS_MAX)
+        pause = backoff_seconds(self._rounds, first=ROUND_SECONDS, longest=ROUND_SECONDS_MAX)
         self._round = _Round(pause)
         self._rounds += 1
         self._stalls.waited(pause)

@@ -13,6 +13,7 @@ from typing import Literal, NamedTuple
 
 from cachetools import FIFOCache, TLRUCache, TTLCache
 
+from app.backoff import backoff_seconds
 from app.swarm.policy.deadline import RESPONSE_SECONDS, RESPONSE_SECONDS_MIN
 from peerd_gossip import Member
 
@@ -177,7 +178,7 @@ class Ranking:
         if known is not None and known.retry_at > self._clock():
             return
         times = known.in_a_row if known is not None else 0
-        seconds = min(FAILURE_SECONDS * 2 ** min(times, 10), FAILURE_SECONDS_MAX)
+        seconds = backoff_seconds(times, first=FAILURE_SECONDS, longest=FAILURE_SECONDS_MAX)
         self._failures[member.name] = _PeerFailures(times + 1, self._clock() + seconds)
 
     def silent(self, member: Member) -> None:
