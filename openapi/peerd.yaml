@@ -1272,7 +1272,7 @@ paths:
       description: |
         Removes content from the cache and from the index that other nodes use. containerd keeps its copies. For an image reference this
         removes the manifest and everything it refers to, except what other cached images need. For a URL this removes all versions,
-        whatever their signature.
+        whatever their signature. Kept content stays for as long as it is kept.
       parameters:
         - name: key
           in: path
@@ -1292,9 +1292,10 @@ paths:
               value: https%3A%2F%2Faccount.blob.core.windows.net%2Flayers%2Fhello.txt
         - name: all_nodes
           in: query
-          description: Remove it from all live members, not only from this node.
+          description: Remove it from all live members, not only from this node. If the node has a `--tls-key`, this needs `X-Peerd-Key-Proof`.
           schema: { type: boolean, default: false }
           example: true
+        - $ref: "#/components/parameters/KeyProof"
         - $ref: "#/components/parameters/CorrelationId"
       responses:
         "200":
@@ -1312,7 +1313,9 @@ paths:
                   - { name: node-b, forgotten_bytes: 17, forgotten_contents: 1, kept: false, error: null }
                   - { name: node-c, forgotten_bytes: 0, forgotten_contents: 0, kept: false, error: "node-c:5001 did not answer within 5 s" }
         "400": { $ref: "#/components/responses/BadReference" }
+        "403": { $ref: "#/components/responses/KeyProofRequired" }
         "404": { $ref: "#/components/responses/ContentNotFound" }
+        "409": { $ref: "#/components/responses/ContentKept" }
         "422": { $ref: "#/components/responses/Unprocessable" }
         "500": { $ref: "#/components/responses/InternalError" }
 
@@ -1620,7 +1623,7 @@ components:
       name: X-Peerd-Key-Proof
       in: header
       description: >-
-        Shows that the client can read the node's `--tls-key`, and so may see the names of private images. It is `SECONDS:MAC`: the time since the
+        Shows that the client can read the node's `--tls-key`, and so may see private names and purge on all nodes. It is `SECONDS:MAC`: the time since the
         epoch, within a minute of the node's, and the HMAC-SHA256 of `peerd names SECONDS` in hex, with the file's bytes as the key. A wrong proof
         counts as none.
       schema: { type: string }
@@ -2171,6 +2174,30 @@ components:
             status: 404
             detail: sha256:c3229003e05185baa8b2ef8e9cca3c84f2827acc4dd50bcf888ea48a5a67aa90 is not cached on this node
             advice: to remove it from all nodes, use all_nodes=true
+    ContentKept:
+      description: Nothing was removed, because the content is kept.
+      headers: *common_headers
+      content:
+        application/problem+json:
+          schema: { $ref: "#/components/schemas/Problem" }
+          example:
+            type: about:blank
+            title: Conflict
+            status: 409
+            detail: docker.io/library/app:v1 is kept on node-a
+            advice: remove it from the keep list first
+    KeyProofRequired:
+      description: The request affects other nodes, and has no valid `X-Peerd-Key-Proof`.
+      headers: *common_headers
+      content:
+        application/problem+json:
+          schema: { $ref: "#/components/schemas/Problem" }
+          example:
+            type: about:blank
+            title: Forbidden
+            status: 403
+            detail: a purge on all nodes needs proof of this node's key
+            advice: run `peerd purge` in the peerd pod, or set PEERD_TLS_KEY to the node's --tls-key
     PreheatNotFound:
       description: The preheat does not exist, or ended long ago.
       headers: *common_headers
@@ -3075,5 +3102,5 @@ components:
         name: { type: string, description: The node's name. }
         forgotten_bytes: { type: integer, minimum: 0, description: Freed disk space. }
         forgotten_contents: { type: integer, minimum: 0, description: "Number of removed entries. A URL may have several versions." }
-        kept: { type: boolean, description: "Whether the node keeps some of it, and so will fetch it again." }
+        kept: { type: boolean, description: "Whether the node has left some of it in place, because it is kept." }
         error: { type: [string, "null"], description: "Why the request to this node failed; null if it succeeded." }

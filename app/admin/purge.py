@@ -3,6 +3,9 @@
 Clients that are reading a purged blob can finish, and containerd's own copies stay. Purging an image removes its
 top-level manifest, even if other tags refer to that manifest. The image's other manifests and blobs are removed unless
 another image in the node's cache needs them.
+
+A purge never removes kept content, which may be the last copy. Any local client can purge, whereas only the operator
+can change the keep list.
 """
 
 import logging
@@ -50,7 +53,7 @@ class Purger:
     async def purge(self, instruction: PurgeInstruction) -> PurgeResult:
         """Purge a target from this node, and return what was removed. For a URL, all cached versions are purged.
 
-        Raises BadRequest if the target is invalid.
+        Kept content stays, and so does the tag or URL that resolves to it. Raises BadRequest if the target is invalid.
         """
         target = parse_target(instruction.target)
         roots: frozenset[Digest] = frozenset()
@@ -67,18 +70,21 @@ class Purger:
                 parts = needed_only_by(roots, await self._graph(), instruction.parts)
                 found = [entry for entry in self._cache if entry.meta.digest in parts]
                 name = target.name
+        # The entries that the cache does not own are containerd's files.
+        owned = [entry for entry in found if entry.owned]
+        is_kept = any(map(self._cache.is_kept, owned))
         names = 0
         if name is not None:  # The resolver may have a fresh resolution in memory even if none is stored.
             await self._resolver.expire(name)
-        for remembered in self._remembered(name):
+        for remembered in () if is_kept else self._remembered(name):
             await self._resolver.forget(remembered)
             names = 1
-        # The entries that the cache does not own are containerd's files.
-        found = [entry for entry in found if entry.owned]
-        freed = sum(self._cache.forget(entry) for entry in found)
-        if found or names:
-            log.info("purged %s: %d blobs, %d bytes", target, len(found), freed)
-        return PurgeResult(freed, len(found), names, roots, frozenset(parts), any(map(self._cache.is_kept, found)))
+        # Nothing is awaited from here on, so that no entry can become kept between this check and its removal.
+        removed = [entry for entry in owned if not self._cache.is_kept(entry)]
+        freed = sum(self._cache.forget(entry) for entry in removed)
+        if removed or names:
+            log.info("purged %s: %d blobs, %d bytes", target, len(removed), freed)
+        return PurgeResult(freed, len(removed), names, roots, frozenset(parts), is_kept)
 
     def _digests_of(self, image: ImageReference) -> list[Digest]:
         """Return the digest in a reference, or else the digests that this node remembers for its tag."""

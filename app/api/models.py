@@ -449,7 +449,7 @@ class PurgedNode(BaseModel):
     forgotten_contents: Annotated[
         int, Field(description="Number of removed entries. A URL may have several versions.", ge=0)
     ]
-    kept: Annotated[bool, Field(description="Whether the node keeps some of it, and so will fetch it again.")]
+    kept: Annotated[bool, Field(description="Whether the node has left some of it in place, because it is kept.")]
     error: Annotated[str | None, Field(description="Why the request to this node failed; null if it succeeded.")]
 
 

@@ -113,10 +113,10 @@ def preheat(node: NodeClient, identity: str) -> Preheat:
     return _call(node, Preheat, "GET", f"/api/v1/preheat/{quote(identity, safe='')}")
 
 
-def purge(node: NodeClient, target: str, *, all_nodes: bool) -> Purge:
-    """Purge a digest, an image or a URL from the cache."""
+def purge(node: NodeClient, target: str, *, all_nodes: bool, key: bytes | None = None) -> Purge:
+    """Purge a digest, an image or a URL from the cache. With `all_nodes`, a node that has a TLS key requires `key`."""
     query = "?all_nodes=true" if all_nodes else ""
-    return _call(node, Purge, "DELETE", f"/api/v1/contents/{quote(target, safe=':')}{query}")
+    return _call(node, Purge, "DELETE", f"/api/v1/contents/{quote(target, safe=':')}{query}", None, **_proof(key))
 
 
 def _call(

@@ -1,8 +1,8 @@
 """The header by which a local client proves that it can read the node's `--tls-key`.
 
-Such a client may see the names of private images. The proof reveals nothing of the key. A proof expires after
-VALID_SECONDS, because another program may listen at the node's address while the node is down, and replay the proofs
-that it receives.
+Such a client may see private names, and purge content on other nodes. The proof reveals nothing of the key. A proof
+expires after VALID_SECONDS, because another program may listen at the node's address while the node is down, and replay
+the proofs that it receives.
 
 The format is public: see `KeyProof` in openapi/peerd.yaml. `now` is in seconds since the epoch.
 """

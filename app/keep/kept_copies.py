@@ -168,7 +168,7 @@ class KeptCopies:
     def get(self, goal_id: str) -> KeptCopy | None:
         """Return the kept copy of a goal, or None.
 
-        The copy may be incomplete, because some of its content may have been damaged or purged since the download.
+        The copy may be incomplete, because some of its content may have been damaged since the download.
         """
         return self._by_goal.get(goal_id)
 

@@ -96,7 +96,7 @@ class PurgeResult(Document):
         names: the number of tags and URLs for which the node has forgotten what they resolve to.
         roots: the digests to which the image's name was resolved.
         parts: the manifests and blobs that belong only to this image.
-        is_kept: whether the keep list requires some of the content on this node, so that it will be fetched again.
+        is_kept: whether the node has left some of the content in place, because it is kept.
     """
 
     freed: Count = 0

@@ -240,7 +240,7 @@ def _other_members(node: NodeServices) -> list[str] | None:
 async def _has_key(node: NodeServices, proof: str | None) -> bool:
     """Return whether `proof` shows that the client can read this node's TLS key.
 
-    Such a client may also see the names of private content in lists.
+    Such a client may also see the names of private content in lists, and purge content on other nodes.
     """
     if proof is not None and (files := node.settings.tls) is not None:
         with suppress(OSError):
@@ -363,11 +363,19 @@ async def get_preheat(request: Request, *, id_: str) -> models.Preheat | Respons
     return _preheat_of(preheat)
 
 
-async def purge_content(request: Request, *, key: str, all_nodes: bool) -> models.Purge | Response:
-    """Remove content from the cache of this node, or of all nodes."""
+async def purge_content(
+    request: Request, *, key: str, all_nodes: bool, x_peerd_key_proof: str | None
+) -> models.Purge | Response:
+    """Remove content from the cache of this node, or of all nodes. Kept content stays."""
+    node = node_of(request)
     target = str(parse_target(key))
-    results, errors = await node_of(request).operations.purge(key, all_nodes=all_nodes)
+    if all_nodes and node.settings.tls is not None and not await _has_key(node, x_peerd_key_proof):
+        advice = "run `peerd purge` in the peerd pod, or set PEERD_TLS_KEY to the node's --tls-key"
+        return problem(403, "a purge on all nodes needs proof of this node's key", advice=advice)
+    results, errors = await node.operations.purge(key, all_nodes=all_nodes)
     if not errors and not any(results.values()):
+        if keeping := ", ".join(name for name, one in results.items() if one.is_kept):
+            return problem(409, f"{target} is kept on {keeping}", advice="remove it from the keep list first")
         where = "any node" if all_nodes else "this node"
         advice = None if all_nodes else "to remove it from all nodes, use all_nodes=true"
         return problem(404, f"{target} is not cached on {where}", advice=advice)

@@ -115,7 +115,10 @@ async def test_purge_accepts_keys_images_and_urls(
     node: AsyncClient, handlers: Any, path: str, arguments: dict[str, Any]
 ) -> None:
     assert (await node.delete(path)).status_code == 200
-    assert (handlers.last.handler, handlers.last.arguments) == ("operations.purge_content", arguments)
+    assert (handlers.last.handler, handlers.last.arguments) == (
+        "operations.purge_content",
+        arguments | {"x_peerd_key_proof": None},
+    )
 
 
 @pytest.mark.parametrize("method", ["POST", "PUT", "PATCH", "DELETE"])

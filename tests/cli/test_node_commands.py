@@ -205,6 +205,12 @@ def test_purge_breaks_no_name_in_a_pipe(api_node: Any, peerd: Peerd, monkeypatch
     assert name in peerd("purge", "--node", api_node.url, "--all-nodes", DIGEST).stdout
 
 
+def test_purge_of_content_that_another_node_keeps_exits_with_1(api_node: Any, peerd: Peerd) -> None:
+    holder = {"name": "node-b", "forgotten_bytes": 0, "forgotten_contents": 0, "kept": True, "error": None}
+    api_node.answers(f"DELETE /api/v1/contents/{DIGEST}?all_nodes=true", purge_response(nodes=[holder]))
+    assert "is kept on node-b" in peerd("purge", "--node", api_node.url, "--all-nodes", DIGEST).error(1)
+
+
 def test_purge_with_an_unreachable_node_exits_with_1(api_node: Any, peerd: Peerd) -> None:
     unreachable_node = {
         "name": "node-b",

@@ -11,6 +11,7 @@ from app.cli.commands import selftest
 from app.errors import Unobtainable
 from tests.cli.conftest import Peerd
 from tests.conftest import Cluster
+from tests.support.certificates import certify
 from tests.support.nodes import AtLeast
 from tests.support.ports import free_port
 
@@ -50,6 +51,22 @@ def test_containerd_that_does_not_use_the_node_is_reported(
     assert "Sharing works" in run.stdout
     assert run.exit_code == 1
     assert "failed   containerd: no response at" in run.stdout
+
+
+@pytest.mark.system
+def test_file_is_removed_only_with_the_key_of_the_node(
+    peerd: Peerd, cluster: Cluster, option: str, tmp_path: Path
+) -> None:
+    trust = list(certify(tmp_path, {"node-1": "127.0.0.1", "node-2": "127.0.0.2"}).values())
+    nodes = cluster(2, "--registry", option, trust=trust)
+    config = tmp_path / "peerd.yaml"
+    files = {"tls-ca": "ca.crt", "tls-cert": "node-1.crt", "tls-key": "node-1.key"}
+    config.write_text("".join(f"{name}: {tmp_path / file}\n" for name, file in files.items()))
+    words = ("selftest", "--node", f"http://{nodes[0].netloc}", "--registry", option)
+
+    assert "stays cached" not in peerd(*words, "--config", str(config)).stderr
+    nodes[1].wait_for_metric("peerd_cache_bytes", 0)
+    assert "stays cached: a purge on all nodes needs proof" in peerd(*words).stderr
 
 
 @pytest.mark.system

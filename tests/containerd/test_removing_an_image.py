@@ -20,7 +20,8 @@ MIB = 1 << 20
 
 
 def purge(machine: Machine, target: str) -> subprocess.CompletedProcess[str]:
-    return completed(machine.host.command(EXECUTABLE, "purge", "--all-nodes", target))
+    key = machine.cache_dir.parents[1] / "certs" / f"{machine.node.name}.key"
+    return completed(machine.host.command("env", f"PEERD_TLS_KEY={key}", EXECUTABLE, "purge", "--all-nodes", target))
 
 
 def cached_layers(machine: Machine, image: OciImage) -> set[str]:

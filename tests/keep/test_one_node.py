@@ -109,13 +109,25 @@ def test_tag_branch_and_url_are_followed(
         assert 3 * size < node.settled_metric("peerd_kept_bytes") < 3 * size + 50_000
 
 
-def test_purged_image_returns(node: Node, config: Path, images: GatedRegistry) -> None:
-    built = pushed(images, "purged", MIB)
-    write_list(config, [f"{NAME}/purged:1"])
-    wait(node, f"{NAME}/purged:1")
-    assert "is kept, so it will return to node-1" in peerd(node, "purge", f"{NAME}/purged:1").stderr
-    wait(node, f"{NAME}/purged:1")
-    assert images.copies_of(built) == 2
+def test_kept_content_cannot_be_purged_by_any_of_its_names(
+    node: Node, config: Path, images: GatedRegistry, origin: Origin
+) -> None:
+    built, name, url = pushed(images, "purged", MIB), f"{NAME}/purged:1", f"{origin.url}/purged"
+    origin.at("/purged", file(b"kept", ETag='"1"'))
+    write_list(config, [name, url])
+    wait(node, name, url)
+    images.delete("purged")
+
+    for target in (name, f"{NAME}/purged@{built.index.digest}", str(built.blobs[1].digest), url):
+        refused = peerd(node, "purge", target)
+        assert refused.returncode == 1
+        assert "is kept on node-1; remove it from the keep list first" in " ".join(refused.stderr.split())
+    for cached in json.loads(node.ask("/api/v1/contents").body)["contents"]:
+        node.ask(f"/api/v1/contents/{cached['key']}", method="DELETE")
+
+    wait(node, name, url)
+    read_layer(node, "purged", built)
+    assert images.copies_of(built) == 1
 
 
 def test_image_is_listed_after_its_deletion_and_purged_by_its_tag(
@@ -130,8 +142,11 @@ def test_image_is_listed_after_its_deletion_and_purged_by_its_tag(
 
     assert "exists only in the cluster" in wait(node, name)
     assert node.ask(f"/v2/late/manifests/1?ns={NAME}").body == built.index.data
-    assert peerd(node, "purge", name).returncode == 0
+    assert peerd(node, "purge", name).returncode == 1
+    write_list(config, [])
     node.wait_for_metric("peerd_kept_bytes", 0)
+    assert peerd(node, "purge", name).returncode == 0
+    assert str(built.blobs[1].digest) not in node.ask("/api/v1/contents").body.decode()
 
 
 def test_gated_model_uses_the_token_of_the_node_only_to_keep_it(node: Node, config: Path, hub: Hub) -> None:

@@ -124,9 +124,11 @@ async def list_contents(
 
 
 @router.api_route("/api/v1/contents/{key:path}", methods=["DELETE"], response_model=Purge)
-async def purge_content(request: Request, key: str, all_nodes: bool = False) -> Purge | Response:
+async def purge_content(
+    request: Request, key: str, all_nodes: bool = False, x_peerd_key_proof: Annotated[str | None, Header()] = None
+) -> Purge | Response:
     """Remove content from the cache."""
-    return await operations.purge_content(request, key=key, all_nodes=all_nodes)
+    return await operations.purge_content(request, key=key, all_nodes=all_nodes, x_peerd_key_proof=x_peerd_key_proof)
 
 
 @router.api_route("/api/v1/transfers", methods=["GET", "HEAD"], response_model=TransferList)

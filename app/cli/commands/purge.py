@@ -7,7 +7,7 @@ from app.admin.purge_targets import parse_target
 from app.api.models import Purge
 from app.api_client import api
 from app.api_client.node import NodeClient, NodeRefused, recognise
-from app.cli.node_option import json_option, node_option
+from app.cli.node_option import json_option, keyed_node_option
 from app.cli.options import ExampleCommand
 from app.cli.texts import bytes_text, new_console
 from app.content.reference import full_text
@@ -23,21 +23,24 @@ from app.errors import Unobtainable
     },
 )
 @click.argument("targets", nargs=-1, required=True, metavar="DIGEST|IMAGE|URL...")
-@node_option
+@keyed_node_option
 @click.option("--all-nodes", is_flag=True, help="Remove them from all nodes.")
 @json_option
-def command(*, targets: tuple[str, ...], node: NodeClient, all_nodes: bool, as_json: bool) -> None:
+def command(*, targets: tuple[str, ...], node: NodeClient, key: bytes | None, all_nodes: bool, as_json: bool) -> None:
     """Remove images, files or blobs from the cache of this node. containerd's own copies are not affected.
 
-    Exits with 1 if no node had one of them cached, or if a node could not be reached; the others are still removed.
-    With --json, it prints one document for each that was removed.
+    Kept content stays until you remove it from the keep list. If the nodes use TLS, --all-nodes works only if this
+    command can read the node's --tls-key, as it can in the node's pod.
+
+    Exits with 1 if one of them is kept, if no node had it cached, or if a node could not be reached; the others are
+    still removed. With --json, it prints one document for each that was removed.
     """
     parsed = [parse_target(text) for text in targets]
     recognise(node)
     errors: list[str] = []
     for target in parsed:
         try:
-            purge = api.purge(node, full_text(target), all_nodes=all_nodes)
+            purge = api.purge(node, full_text(target), all_nodes=all_nodes, key=key)
         except NodeRefused as error:  # The node's advice names an API parameter. Show the option instead.
             errors.append(error.reason.replace("use all_nodes=true", "use --all-nodes"))
             continue
@@ -48,9 +51,7 @@ def command(*, targets: tuple[str, ...], node: NodeClient, all_nodes: bool, as_j
                 click.echo(str(target))
             new_console().print(_table(purge))
         if keeping := ", ".join(one.name for one in purge.nodes if one.kept):
-            click.echo(
-                f"{target} is kept, so it will return to {keeping} unless it is removed from the list.", err=True
-            )
+            errors.append(f"{target} is kept on {keeping}; remove it from the keep list first")
         if unreachable := ", ".join(one.name for one in purge.nodes if one.error):
             errors.append(f"could not reach {unreachable}, which may still have {target}; run the command again later")
     if errors:
@@ -60,6 +61,6 @@ def command(*, targets: tuple[str, ...], node: NodeClient, all_nodes: bool, as_j
 def _table(purge: Purge) -> Table:
     table = Table("node", "blobs", "bytes", "")
     for one in purge.nodes:
-        outcome = one.error or ("removed" if one.forgotten_contents else "not cached")
+        outcome = one.error or ("kept" if one.kept else "removed" if one.forgotten_contents else "not cached")
         table.add_row(one.name, str(one.forgotten_contents), bytes_text(one.forgotten_bytes), outcome)
     return table

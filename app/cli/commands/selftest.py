@@ -2,7 +2,6 @@
 
 import os
 import time
-from contextlib import suppress
 from typing import Final
 
 import click
@@ -21,6 +20,7 @@ from app.demo.registry import DemoRegistry, serving
 from app.errors import BadRequest, Unobtainable
 from app.observability.savings import SELFTEST_REGISTRY
 from app.settings import Settings
+from app.settings.loading import load_tls_key
 from app.upstream.policy.url import UpstreamUrl
 
 _SIZE_BYTES: Final = 16 << 20
@@ -64,8 +64,7 @@ def command(*, settings: Settings, node: NodeClient | None) -> None:
             "and on all nodes"
         ) from error
     finally:
-        with suppress(NodeRefused):  # No node has the file if the test failed early.
-            api.purge(node, url, all_nodes=True)
+        _remove(node, url)
     report = api.findings(node)
     try:
         _report(preheat, registry.bytes_sent_of(file), port)
@@ -73,6 +72,16 @@ def command(*, settings: Settings, node: NodeClient | None) -> None:
         show_report(report, names_nodes=True)
     if any(one.verdict == "failed" for one in report.findings):
         raise Unobtainable("the nodes have shared the test file, but see the findings that say failed")
+
+
+def _remove(node: NodeClient, url: str) -> None:
+    """Purge the test file from all nodes, and warn if the node refuses that."""
+    key = load_tls_key(click.get_current_context().params["config"], os.environ)
+    try:
+        api.purge(node, url, all_nodes=True, key=key)
+    except NodeRefused as error:
+        if error.status != 404:  # No node has the file if the test failed early.
+            click.echo(f"The test file {url} stays cached: {error.reason}", err=True)
 
 
 def _has_peers(node: NodeClient) -> bool:

@@ -274,8 +274,11 @@ EXAMPLES = {
     "only-holder-lacks-a-chunk": _history(
         _listed(CLOSED, "x", None),
         _step("delete", CLOSED, then=2),
-        _step("purge", HOLDER, CLOSED, then=0.5),
+        _step("damage", HOLDER, "length", CLOSED, then=0.5),
         _step("typo", ALL, then=2),
+    ),
+    "last-copy-is-purged": _history(
+        _listed(CLOSED, "x", None), _step("delete", CLOSED, then=2), _step("purge", HOLDER, CLOSED, then=5)
     ),
     "private-copy-in-an-outage": _history(
         _step("read", "c", "alice", CLOSED, then=0.5),

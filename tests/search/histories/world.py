@@ -454,7 +454,6 @@ class World:
     async def purge(self, name: str, tag: str) -> None:
         if (process := self.machines[name].process) is not None and kind_of(tag) != "model":
             await process.start(process.node.operations.purge(reference_of(tag), all_nodes=False))
-            self.kept.destroy(self.machines[name], Limit.REMOVED)
 
     async def remove_images(self, name: str) -> None:
         self.machines[name].containerd.remove_images()

@@ -47,7 +47,7 @@ class Limit(Enum):
 
     # A copy is gone
 
-    REMOVED = SECURITY, "The node deletes that copy only if you remove the entry, if you purge it"
+    REMOVED = SECURITY, "The node deletes that copy only if you remove the entry"
     DAMAGED = SECURITY, "The cache's disk is trusted to keep files private, but not to keep them intact."
     REPLACED = KEEPING, "Set `copies` higher than the number of nodes that you replace at once."
     GIVING_WAY = RULES, "Still has all of it | Evicts it within seconds"
