@@ -2,7 +2,7 @@
 
     image  := [ "docker://" ] [ registry "/" ] repository [ ":" tag ] [ "@" digest ]   (distribution/reference)
     file   := an `http` or `https` URL
-    model  := hub "://" [ "datasets/" | "spaces/" ] [ owner "/" ] name [ "@" revision ]
+    model  := hub "://" [ "datasets/" | "spaces/" | "kernels/" ] [ owner "/" ] name [ "@" revision ]
 
 More repository names are accepted than distribution-spec allows, because model registries use them: hf.co and Ollama's
 registry allow capitals, and separators in any order. Each registry validates its own names.
@@ -22,6 +22,9 @@ from app.content.names import Name
 from app.content.requester import Requester
 from app.errors import BadRequest, ContentUnknown
 
+REPOSITORY_PREFIXES: Final = ("datasets/", "spaces/", "kernels/")
+"""The beginnings of a repository's path at a hub, for each kind of repository other than models."""
+
 _COMPONENT: Final = r"[a-zA-Z0-9_][a-zA-Z0-9._-]*"
 _REPOSITORY: Final = re.compile(rf"{_COMPONENT}(?:/{_COMPONENT})*")
 _REPOSITORY_LENGTH_MAX: Final = 255
@@ -31,7 +34,8 @@ _TAG: Final = re.compile(r"[a-zA-Z0-9_][a-zA-Z0-9._-]{0,127}")
 # `sha256`.
 _DIGEST_ALONE: Final = re.compile(r"sha(?:256|512):[0-9a-f]{12,}")
 _MODEL: Final = re.compile(
-    r"([a-z0-9][a-z0-9-]*)://(?:models/)?((?:(?:datasets|spaces)/)?[\w.-]+(?:/[\w.-]+)?)(?:@([^@?#\s]+))?", re.ASCII
+    rf"([a-z0-9][a-z0-9-]*)://(?:models/)?((?:{'|'.join(REPOSITORY_PREFIXES)})?[\w.-]+(?:/[\w.-]+)?)(?:@([^@?#\s]+))?",
+    re.ASCII,
 )
 _URL_LENGTH_MAX: Final = 16 << 10
 _UNSENDABLE: Final = re.compile(r"[^\x21-\x7e]")
@@ -194,11 +198,11 @@ class FileReference:
 
 @dataclass(frozen=True, slots=True)
 class ModelReference:
-    """A model, a data set or a space at a model hub.
+    """A model, a data set, a space or a kernel at a model hub.
 
     Attributes:
         hub: the name that `--hub` gives the hub.
-        repository: the repository's path. Except for models, it begins with `datasets/` or `spaces/`.
+        repository: the repository's path. Except for models, it begins with one of `REPOSITORY_PREFIXES`.
         revision: a branch, a tag or a commit.
     """
 
@@ -231,7 +235,7 @@ class ModelReference:
         return f"{self.repository}/resolve/{quote(self.revision, safe='')}/{quote(path)}"
 
     def _page(self, service: str) -> str:
-        kind = "" if self.repository.startswith(("datasets/", "spaces/")) else "models/"
+        kind = "" if self.repository.startswith(REPOSITORY_PREFIXES) else "models/"
         return f"api/{kind}{self.repository}/{service}/{quote(self.revision, safe='')}"
 
     def __str__(self) -> str:

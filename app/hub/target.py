@@ -16,12 +16,12 @@ from dataclasses import dataclass, field, replace
 from typing import Self
 from urllib.parse import parse_qsl, quote, unquote
 
+from app.content.reference import REPOSITORY_PREFIXES
 from app.errors import BadRequest
 
 DEFAULT_BRANCH = "main"
 
-_KINDS = "datasets|spaces|kernels"
-_KINDS_BEFORE_NAMES = ("datasets/", "spaces/", "kernels/")
+_KINDS = "|".join(prefix.removesuffix("/") for prefix in REPOSITORY_PREFIXES)
 _NAME = r"[^/?]+/[^/?]+|[^/?]+"
 # Users write the first two forms without escaping their slashes.
 _REVISION = r"refs/convert/[^/?]+|refs/pr/[0-9]+|[^/?]+"
@@ -100,7 +100,7 @@ class Target:
         """
         path = self.repository
         if self.is_file:
-            path = f"api/{path}" if path.startswith(_KINDS_BEFORE_NAMES) else f"api/models/{path}"
+            path = f"api/{path}" if path.startswith(REPOSITORY_PREFIXES) else f"api/models/{path}"
         revision = quote(unquote(self.revision), safe="") or DEFAULT_BRANCH
         return replace(self, repository=path, service="/revision/", revision=revision, rest="")
 

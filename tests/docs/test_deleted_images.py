@@ -32,12 +32,16 @@ LIST, WAIT = (one for one in Page.named("docs/troubleshooting.md").blocks("bash"
 (RESCUE_VALUES,) = (one for one in Page.named("docs/troubleshooting.md").blocks("yaml") if EXAMPLE in one)
 
 
-def pod(node: str | None, *images: str, init: Sequence[str] = (), phase: str = "Running") -> dict[str, Any]:
+def pod(
+    node: str | None, *images: str, init: Sequence[str] = (), volumes: Sequence[str] = (), phase: str = "Running"
+) -> dict[str, Any]:
     spec: dict[str, Any] = {"containers": [{"image": one} for one in images]}
     if node is not None:
         spec["nodeName"] = node
     if init:
         spec["initContainers"] = [{"image": one} for one in init]
+    if volumes:
+        spec["volumes"] = [{"emptyDir": {}}, *({"image": {"reference": one}} for one in volumes)]
     return {"apiVersion": "v1", "kind": "Pod", "spec": spec, "status": {"phase": phase}}
 
 
@@ -78,14 +82,20 @@ def test_recipe_lists_each_running_image_once_per_architecture(tmp_path: Path) -
         tmp_path,
         {"a": "amd64", "b": "amd64", "c": "arm64"},
         pod("a", "app:1", "sidecar:1", init=["setup:1"]),
-        pod("b", "app:1"),
+        pod("b", "app:1", volumes=["weights:1"]),
         pod("c", "app:1"),
         pod("a", "job:1", phase="Succeeded"),
         pod(None, "typo:1", phase="Pending"),
         pod("deleted-node", "orphan:1"),
     )
     listed = sorted((one["image"], one["nodeSelector"][ARCH]) for one in values["peerd"]["keep"])
-    assert listed == [("app:1", "amd64"), ("app:1", "arm64"), ("setup:1", "amd64"), ("sidecar:1", "amd64")]
+    assert listed == [
+        ("app:1", "amd64"),
+        ("app:1", "arm64"),
+        ("setup:1", "amd64"),
+        ("sidecar:1", "amd64"),
+        ("weights:1", "amd64"),
+    ]
 
 
 def test_deleted_images_start_on_another_node(tmp_path: Path) -> None:

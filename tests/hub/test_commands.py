@@ -25,6 +25,18 @@ def peerd(node: Node, *arguments: str, token: str = "") -> subprocess.CompletedP
     return subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
 
 
+@pytest.mark.parametrize("kind", ["datasets", "spaces", "kernels"])
+def test_each_kind_of_repository_is_pulled_for_an_outage(hub: Hub, nodes: list[Node], kind: str) -> None:
+    hub.repository(f"{kind}/org/other").push({"a.txt": kind.encode()})
+    pull = peerd(nodes[0], "pull", f"hf://{kind}/org/other")
+    assert pull.returncode == 0, pull.stderr
+    hub.stop()
+    try:
+        assert nodes[0].ask(f"/hf/{kind}/org/other/resolve/main/a.txt").body == kind.encode()
+    finally:
+        hub.start()
+
+
 def test_models_are_preheated_and_pulled(hub: Hub, nodes: list[Node]) -> None:
     commit = hub.repository("org/preheated").push(FILES)
     preheat = peerd(nodes[0], "preheat", "hf://org/preheated")

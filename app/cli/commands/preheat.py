@@ -33,7 +33,7 @@ def _nodes(ctx: click.Context, parameter: click.Parameter, value: str) -> int | 
     examples={
         "peerd preheat ghcr.io/org/app:v1": "pre-pull an image onto all nodes",
         "peerd preheat hf://sentence-transformers/all-MiniLM-L6-v2": "pre-pull a model onto all nodes",
-        "peerd preheat hf://org/model --include '*.json' --include '*.safetensors'": "pre-pull some of its files",
+        "peerd preheat hf://org/model --exclude '*.pth' --exclude '*.onnx'": "leave out weights in other formats",
         "peerd preheat --nodes 3 ghcr.io/org/app:v1 ghcr.io/org/base:v7": "pre-pull two images onto three nodes",
     },
 )
