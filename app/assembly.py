@@ -23,8 +23,9 @@ from app.doctor.helm_advice import HelmRelease
 from app.from_settings import certificates_of, opened_upstream
 from app.hub.hub import open_hubs
 from app.keep.build import Keeping
-from app.keep.keep_list.watch import ReadLabels
+from app.keep.keep_list.watch import ReadLabels, read_goals
 from app.keep.kept_copies import KeptCopies, parts_of, stored_kept_copies
+from app.migrations import migrate
 from app.observability.history import History
 from app.observability.metrics import Metrics
 from app.observability.recent_errors import RecentErrors
@@ -157,8 +158,10 @@ async def _open(settings: Settings, environ: Mapping[str, str], peer: socket | N
     _warn(settings, metrics)
     threads = await enter(Threads())
     advertiser = Advertiser()
-    is_first_run = Layout(settings.cache_dir).is_new()
-    stored = stored_kept_copies(Layout(settings.cache_dir))
+    layout = Layout(settings.cache_dir)
+    is_first_run = layout.is_new()
+    unsaved = await threads.disk(migrate, layout, partial(read_goals, settings.keep_file))
+    stored = stored_kept_copies(layout, unsaved.pop(layout.kept, None))
     cache_keys = advertiser.store_keys()
     cache = await enter(
         ChunkCache(
@@ -171,6 +174,7 @@ async def _open(settings: Settings, environ: Mapping[str, str], peer: socket | N
             corrupt=metrics.corrupt.labels("cache").inc,
             listener=cache_keys,
             kept=frozenset(parts_of(stored.values())),
+            unsaved_documents=unsaved,
         ).open()
     )
     dns = WatchedDns()

@@ -16,11 +16,13 @@ from starlette.exceptions import HTTPException
 from app import __version__
 from app.api.routers import hub, routers
 from app.assembly import running
+from app.cache.layout import Layout
 from app.cache.ownership import CacheRefused, is_owned
 from app.concurrency.threads import share_heap
 from app.errors import PeerdError
 from app.from_settings import check_options
 from app.kubernetes.reporting import reporting
+from app.migrations import refuse_newer_format
 from app.observability import logs
 from app.observability.request_log import instrument
 from app.routes import error_responses
@@ -80,7 +82,9 @@ async def _serve_until_stopped(settings: Settings, environ: dict[str, str]) -> N
         gc.freeze()  # The event loop would stop whenever the garbage collector scans the imported modules.
         inherited = Inherited()
         if settings.take_over:
-            await check_options(settings, environ)  # The other process continues to serve if this one cannot start.
+            # The other process continues to serve if this one cannot start.
+            refuse_newer_format(Layout(settings.cache_dir))
+            await check_options(settings, environ)
             inherited = await take_over(settings.cache_dir, obstacle=lambda: _obstacle(settings), ended=ended)
         if ended.is_set():
             return

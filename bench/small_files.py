@@ -89,7 +89,6 @@ def main() -> int:
 
 def fill(layout: Layout, count: int) -> None:
     """Write `count` entries as a node does."""
-    layout.records.mkdir(parents=True)  # Otherwise the node migrates the entries at its start.
     for number in range(count):
         name = hashlib.sha256(str(number).encode()).hexdigest()
         validator = Validator(f'"{name[:32]}"', None, None)

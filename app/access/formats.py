@@ -1,8 +1,8 @@
 """The formats in which nodes store and exchange the results of access checks.
 
-These formats must not change (docs/development/design.md, Formats). The texts here are stored, sent or hashed. After a
-change, an upgraded node would not find its grants and denials. In an outage, it would then deny clients that upstream
-has authorized, and serve clients that upstream has denied.
+The texts here are stored, sent or hashed, so a change needs a step in `app.migrations` (docs/development/design.md,
+Formats). Otherwise an upgraded node would not find its grants and denials. In an outage, it would then deny clients
+that upstream has authorized, and serve clients that upstream has denied.
 
 A scope is a repository or a URL. A principal is the hash of an identity within a scope, and a grant is the record that
 upstream has authorized a principal. A mark is any other stored note, such as a denial. Some marks are stored among the
@@ -26,12 +26,6 @@ from app.content.names import Name
 
 PUBLIC: Final = "public"
 """The principal in the grant for content that a trusted upstream has served to an anonymous request."""
-
-BEFORE_RECORDS: Final = "cached before 0.2.0"
-"""The key in an access record which says that the file was cached before peerd had access records.
-
-During an outage, any client that knows the URL may read the file, unless the URL has since been recorded as private.
-"""
 
 GRANTS_MAX: Final = 64
 """How many grants of one kind an access record holds before a new grant displaces an old one.
@@ -161,13 +155,12 @@ class AccessRecord(BaseModel):
             authentication. Such a registry issues no tokens, so the grants in this scope are for passwords.
         grants: for content, maps each principal or mark to the size in bytes that upstream has reported, or to None for
             any size. If that size differs from the content's real size, the response was probably a login page, and the
-            grant is not honored. A key is PUBLIC, BEFORE_RECORDS, or a result of `principal_in`, `pod_with`, `node_in`,
+            grant is not honored. A key is PUBLIC, or a result of `principal_in`, `pod_with`, `node_in`,
             `unrestricted_in`, `copied_in` or `confirmed_in`. For a scope, the keys are the principals that were
             authorized for any of its content.
         scope: for a private manifest, the `record_id` of its repository. The repository's record is not deleted while
             the manifest is cached.
-        users: for each principal of a client's password, the hash of the user name (`user_in`). peerd 0.6.0 and older
-            drop this field.
+        users: for each principal of a client's password, the hash of the user name (`user_in`).
     """
 
     model_config = ConfigDict(frozen=True)
@@ -224,17 +217,12 @@ class AccessRecord(BaseModel):
 
         The result is empty if that is not known. `of_scope` is the access record of the repository.
 
-        The usual proof is the key `confirmed_in(scope)` in `grants`, but peerd 0.7.0 and older do not write that key.
-        So it is also proof if this record and `of_scope` have a grant for the same principal, because a principal is
-        specific to one repository.
+        The usual proof is the key `confirmed_in(scope)` in `grants`. A blob that was requested by URL has no such key,
+        and a full record may have dropped it. So it is also proof if this record and `of_scope` have a grant for the
+        same principal, because a principal is specific to one repository.
         """
         proof = next(filter(self.grants_to, (confirmed_in(scope), *of_scope.credentials)), None)
         return AccessRecord() if proof is None else AccessRecord(grants={confirmed_in(scope): self.size_for(proof)})
-
-    @property
-    def is_from_before_records(self) -> bool:
-        """Whether the content is a file that was cached by a release without access records."""
-        return BEFORE_RECORDS in self.grants
 
     @property
     def credentials(self) -> list[str]:
@@ -314,8 +302,7 @@ _OF_FILE: Final = "is_of_file"
 def record_text(record: AccessRecord, *, is_of_file: bool) -> str:
     """Return the JSON text in which a record is stored.
 
-    If `is_of_file`, a field is added which says that the record is for a file and not for an image. peerd 0.6.0 and
-    older neither read nor write that field.
+    If `is_of_file`, a field is added which says that the record is for a file and not for an image.
     """
     fields = record.model_dump(exclude_defaults=True)
     if is_of_file:
@@ -338,13 +325,11 @@ class AccessReport(BaseModel):
         is_from_host: whether a node's cache or containerd got the content from the requested host, from any repository.
         is_in_scope: whether a node's containerd has the content in an imported or public image of the requested
             repository. For a public image, the content must also be known to be in that repository, and must have come
-            from the requested host. peerd 0.7.0 and older do not check those two conditions, and releases before 0.3.0
-            set the field for private images too.
+            from the requested host.
         is_in_closed_image: whether a node's containerd has the content in an image of the requested repository that is
             neither imported nor known to be public.
-        is_kept: whether a node keeps the content for the keep list. peerd 0.4.0 and older do not report this.
-        is_in_kept_scope: whether the repository or URL is on the keep list, and the content belongs to it. peerd 0.5.0
-            and older do not report this.
+        is_kept: whether a node keeps the content for the keep list.
+        is_in_kept_scope: whether the repository or URL is on the keep list, and the content belongs to it.
     """
 
     model_config = ConfigDict(frozen=True)
@@ -387,8 +372,7 @@ class AccessReport(BaseModel):
         The permission holds in one repository or URL only. Otherwise a client could get the content by requesting its
         digest from a registry that does not exist, which looks like an outage.
         """
-        is_marked = self.content.is_marked_unrestricted_in(scope) or self.content.is_from_before_records
-        return (self.is_in_scope or is_marked) and not self.scope.is_private
+        return (self.is_in_scope or self.content.is_marked_unrestricted_in(scope)) and not self.scope.is_private
 
     def is_part_of(self, scope: Name, *, is_trusted: bool) -> bool:
         """Return whether the content is public or belongs to the scope, so that the scope's clients may read it.
@@ -433,7 +417,7 @@ class DenialExtent(StrEnum):
     """What a denied credential loses: the whole scope, or only the requested content.
 
     `CONTENT_UNLESS_DELETED` is for a 404, which no longer counts as a denial if the content turns out to be deleted.
-    The values must not change, because they are hashed into the names of stored denials.
+    The values are hashed into the names of stored denials.
     """
 
     SCOPE = "SCOPE"
@@ -490,16 +474,13 @@ class LineKind(StrEnum):
     """
 
     POD = "pod"
-    """Upstream has served one blob, manifest or file to a pod that used the pod listener (`--hub-addr`).
-
-    peerd 0.6.0 and older drop entries of this kind.
-    """
+    """Upstream has served one blob, manifest or file to a pod that used the pod listener (`--hub-addr`)."""
 
     DENIED = "refused"
     """Upstream has denied the principal for the whole scope."""
 
     USER = "user"
-    """The entry records to which user a password belongs. peerd 0.6.0 and older drop entries of this kind."""
+    """The entry records to which user a password belongs."""
 
 
 class Line(NamedTuple):

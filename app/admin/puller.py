@@ -282,10 +282,8 @@ class Puller:
         job.versions.append(content_id(found.content))
         job.parts[job.versions[-1]] = found.content.size
         if found.content.stat.validator is not None:
-            version = replace(_resolution_of(found.content), seen_at=found.seen_at)
-            job.names[Name.of_url(file.url)] = version
-            if (record := replace(version, headers=found.content.stat.headers).headers_record) is not None:
-                job.names[Name.of_headers(Name.of_url(file.url))] = record
+            version = replace(_resolution_of(found.content), seen_at=found.seen_at, headers=found.content.stat.headers)
+            job.names[Name.of_url(file.url)] = version.lasting
             job.names |= await self._access.digest_names(location, version)
         return _PlannedDownload(location, found.content.size)
 

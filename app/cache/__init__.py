@@ -85,10 +85,6 @@ One process owns the folder. In an upgrade, the old process hands the folder ove
 then writes no more chunks, and finishes its responses from open files. Until the old process has ended, the new process
 evicts inherited entries only as a whole, because a hole would change bytes that the old process may still send.
 
-peerd 0.1.x sent files with `sendfile`, which puts references to a file's pages into the socket. A hole or a write would
-change those bytes until the client has read them, even after the old process has ended. So entries that are inherited
-from 0.1.x are evicted only as a whole for as long as the new process runs.
-
 The modules
 -----------
 

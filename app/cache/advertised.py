@@ -5,7 +5,7 @@ in ten seconds. There is one key for a complete blob, and one key for each 64 Mi
 cached. If a peer requests another chunk of that range, the node reports that the chunk is missing, and the peer tries
 its next source.
 
-Nodes of other releases look up the same keys, so the keys and the size of the range must not change
+Nodes find each other's chunks by these keys, so a rolling upgrade depends on them and on the size of the range
 (docs/development/design.md, Formats).
 """
 

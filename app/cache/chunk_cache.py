@@ -16,7 +16,7 @@ from collections.abc import AsyncIterator, Callable, Iterable, Iterator
 from contextlib import asynccontextmanager
 from dataclasses import replace
 from pathlib import Path
-from weakref import WeakSet, WeakValueDictionary
+from weakref import WeakValueDictionary
 
 from app.cache import advertised
 from app.cache.advertised import NO_LISTENER, KeyListener
@@ -78,6 +78,9 @@ class ChunkCache:
     """All entries of one cache folder by content key, each with its cached chunks.
 
     `kept` is the set of content that must not be evicted, by `Meta.content_id`. The method `keep` replaces this set.
+
+    `unsaved_documents` has the text of each document that the migration could not write, by path. The tables of
+    documents read these texts instead of the files.
     """
 
     def __init__(
@@ -93,8 +96,10 @@ class ChunkCache:
         corrupt: Callable[[], None] = lambda: None,
         listener: KeyListener = NO_LISTENER,
         kept: frozenset[str] = frozenset(),
+        unsaved_documents: dict[Path, str] | None = None,
     ) -> None:
         self.layout = Layout(root)
+        self.unsaved_documents = unsaved_documents or {}
         self.chunk_size = chunk_size
         self.memory_chunks = limit_bytes() // chunk_size
         self.clock = clock
@@ -110,8 +115,6 @@ class ChunkCache:
         self._checking: SingleFlight[tuple[Entry, int], bool] = SingleFlight()
         self._unreadable_since: dict[tuple[ContentKey, int], float] = {}
         self._unmoved: WeakValueDictionary[Path, Entry] = WeakValueDictionary()
-        # The entries inherited from peerd 0.1.x. They stay shared, because nothing shows when its sockets end.
-        self._from_0_1: WeakSet[Entry] = WeakSet()
         self._tasks = Tasks()
         self._backlog: asyncio.Task[None] | None = None
         self.checks_ahead = ChecksAhead(threads, self._tasks, clock, self.is_fresh)
@@ -144,8 +147,7 @@ class ChunkCache:
     def _load(self) -> None:
         """Load the entries that earlier runs left, and delete damaged ones. Blocks, so it runs in a thread."""
         self.layout.prepare()
-        is_from_0_1 = self.layout.is_before_0_2()
-        is_shared = is_from_0_1 or self._ownership.is_shared
+        is_shared = self._ownership.is_shared
         dropped = []
         for folder in list(self.layout.contents()):
             may_be_kept = bool(self.usage.kept)
@@ -166,8 +168,6 @@ class ChunkCache:
                     dropped.append(folder)
             else:
                 self._add(entry)
-        if is_from_0_1:
-            self._from_0_1.update(self)
         for folder in dropped:  # Delete only now, so that a start that fails with CacheRefused deletes no entry.
             shutil.rmtree(folder, ignore_errors=True)
         self.evictor.note_disk(self.layout.disk(), self.usage.disk_bytes)
@@ -205,7 +205,7 @@ class ChunkCache:
     async def _wait_for_former_owner(self) -> None:
         await self._ownership.wait_until_sole()
         for entry in self._entries.values():
-            entry.is_shared = entry in self._from_0_1
+            entry.is_shared = False
         self.make_room(0)
 
     def hand_over(self) -> None:
@@ -441,17 +441,12 @@ class ChunkCache:
         """Make chunk `index` writable in the data file, if possible.
 
         Old bytes at the chunk's position are not overwritten while clients may still be reading them.
-
-        An entry from peerd 0.1.x can neither overwrite old bytes nor evict its own chunks to make room. If it would
-        have to, it stops growing. It is then deleted after its last reader, and the next read caches a new file.
         """
         # The bytes of a failed fetch are not hashed again, so the fetch is resumed only within TRUST_SECONDS.
         if (begun := entry.begun.get(index)) is not None and self.clock() - begun.since >= TRUST_SECONDS:
             self.leave(entry, index, begun.position, None)
         if entry.owned:
             entry.allow_overwriting(index)
-        if entry in self._from_0_1 and not self.is_kept(entry):
-            entry.may_grow = entry.has_free_place(index) and self.usage.disk_bytes <= self.content_limit
 
     def drop(self, entry: Entry, chunks: range, *, is_last: bool = False) -> None:
         """Remove chunks from an entry, and withdraw the keys that this node can no longer serve.

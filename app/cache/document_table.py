@@ -10,7 +10,6 @@ from pathlib import Path
 from app.cache.capacity import blocks_of, table_blocks
 from app.cache.chunk_cache import ChunkCache
 from app.cache.layout import read_whole, write_whole
-from app.cache.usage import Usage
 from app.content.names import OWN_DOCUMENTS, Name, Resolution
 
 log = logging.getLogger(__name__)
@@ -53,7 +52,7 @@ class DocumentTable:
         files: the files of the existing documents.
         path_of: returns the path of the document with a given identity.
         kind_of: returns the kind of a document's text. Raises ValueError if the document is damaged.
-        usage: the cache's totals, to which the table adds the disk blocks of its files.
+        cache: has the totals, to which the table adds the disk blocks of its files.
     """
 
     def __init__(
@@ -61,11 +60,12 @@ class DocumentTable:
         files: Iterable[Path],
         path_of: Callable[[str], Path],
         kind_of: Callable[[str], DocumentKind],
-        usage: Usage,
+        cache: ChunkCache,
     ) -> None:
         self._path_of = path_of
         self._kind_of = kind_of
-        self._usage = usage
+        self._usage = cache.usage
+        self._unsaved = cache.unsaved_documents
         self._blocks = dict.fromkeys(DocumentKind, 0)
         self._oldest_first: dict[DocumentKind, dict[str, int]] = {kind: {} for kind in DocumentKind}
         for _, identity, size in sorted(_examined(files)):
@@ -74,11 +74,16 @@ class DocumentTable:
 
     def read(self, identity: str) -> str | None:
         """Return the text of a document, or None if there is none. Raises OSError, or ValueError if it is damaged."""
-        return read_whole(self._path_of(identity)) if identity in self else None
+        if identity not in self:
+            return None
+        path = self._path_of(identity)
+        return self._unsaved.get(path) or read_whole(path)
 
     def write(self, identity: str, text: str, kind: DocumentKind) -> None:
         """Store a document. Raises OSError."""
-        size = write_whole(self._path_of(identity), text)
+        path = self._path_of(identity)
+        size = write_whole(path, text)
+        self._unsaved.pop(path, None)
         self._remove(identity)
         self._append(identity, kind, blocks_of(size))
 
@@ -162,7 +167,7 @@ class NameTable:
     def __init__(self, cache: ChunkCache, *, limit: int = NAMES_MAX) -> None:
         layout = cache.layout
         self._table = DocumentTable(
-            layout.names(), layout.name, lambda text: _kind_of(Resolution.from_json(text)), cache.usage
+            layout.names(), layout.name, lambda text: _kind_of(Resolution.from_json(text)), cache
         )
         self._limit = min(limit, table_blocks(cache.quota))
 
@@ -175,12 +180,12 @@ class NameTable:
             return None
 
     def put(self, name: Name, resolution: Resolution) -> list[Name]:
-        """Store a resolution, and return the names that were deleted to stay within the limit.
+        """Store the lasting part of a resolution, and return the names that were deleted to stay within the limit.
 
         If the disk refuses the write, a warning is logged and the resolution is lost, but nothing is raised.
         """
         try:
-            self._table.write(name.identity, resolution.to_json(), _kind_of(resolution))
+            self._table.write(name.identity, resolution.lasting.to_json(), _kind_of(resolution))
         except OSError as error:
             log.warning("could not save the resolution of a tag or URL: %s", error)
         return [
@@ -200,8 +205,8 @@ class NameTable:
 
 def _kind_of(resolution: Resolution) -> DocumentKind:
     """Return the kind of a stored name. The name is only a hash, so the kind is inferred from its resolution."""
-    if resolution.digest is None:  # A URL's version has a size, and a model's commit has none.
-        return DocumentKind.MODEL if resolution.size is None else DocumentKind.FILE
+    if resolution.digest is None:
+        return DocumentKind.FILE if resolution.commit is None else DocumentKind.MODEL
     if resolution.media_type is None:  # A file's digest is stored with a size, and a kept tag's digest without.
         return DocumentKind.IMAGE if resolution.size is None else DocumentKind.FILE
     return DocumentKind.MODEL if resolution.media_type.startswith(OWN_DOCUMENTS) else DocumentKind.IMAGE

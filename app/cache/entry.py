@@ -98,8 +98,8 @@ class Entry:
         elsewhere: the storage of each chunk that is outside the data file: containerd's file of the layer, or memory
             (`transit`). The chunk has the same offset there as in the data file.
         trace_blocks: how many disk blocks the file of `access_trace` takes.
-        is_shared: whether another process, or a socket that peerd 0.1.x has left, may read the data file too. If so, no
-            holes are punched into the file, and none of its bytes are overwritten.
+        is_shared: whether another process may read the data file too. If so, no holes are punched into the file, and
+            none of its bytes are overwritten.
         may_grow: whether more chunks may be written to the data file. It becomes false when chunks are dropped on a
             file system that cannot punch holes, because their space stays allocated.
     """

@@ -1,9 +1,9 @@
 """The files of the cache, and which of them are trusted after a crash.
 
-The next release of peerd reads these files, so their names and formats must not change (docs/development/design.md,
-Formats).
+A change to one of these files needs a step in `app.migrations` (docs/development/design.md, Formats).
 
     <cache-dir>/
+        format-3                    empty; its name says which format the folder has (`app.migrations`)
         lock                        locked by the node that owns the folder (`ownership`)
         readers                     locked by a node that has handed the folder over and still reads from it
         handover                    socket where the next process takes over the node (`app/server/handover.py`)
@@ -19,6 +19,7 @@ Formats).
         v2/access/<line>            empty; its name says who may read a kept repository (`app/access/formats.py`)
         v2/labels.json              the names that clients have requested
         v2/kept.json                which content is never evicted (`app/keep/formats.py`)
+        v2/.migrated.json.3         empty; the migration to that format has finished
         v2/trash/                   what is being deleted; emptied at start
 
 A complete entry is one plain file: `sha256sum data` verifies it, and a range over many chunks is contiguous in it. The
@@ -73,7 +74,7 @@ RECORD_SIZE = 1 + CHECKSUM_SIZE + 4
 FRAGMENT_BYTES = 32 << 10
 """The size of a fragment. Fragment i of a blob begins at byte i * FRAGMENT_BYTES.
 
-Nodes exchange and store fragment numbers (`AccessTrace`), so the size must not change.
+Nodes exchange and store fragment numbers (`AccessTrace`), so the size is a part of the format.
 """
 
 CHUNKS_MAX = 1 << 20
@@ -84,6 +85,7 @@ huge size.
 """
 
 _RECORDS_AT_ONCE = 128
+_TEMPORARY_DIGITS = 12
 
 
 @lru_cache(256)
@@ -166,22 +168,13 @@ class Layout:
         """Return whether no node has used this folder yet."""
         return not os.path.lexists(self.lock)
 
-    def is_before_0_2(self) -> bool:
-        """Return whether no peerd since 0.2.0 has used this folder: it has neither access records nor labels."""
-        return not (self.records.exists() or self.labels.exists())
-
     def prepare(self) -> None:
-        """Create the folders. Delete leftovers of interrupted changes, and any cache in the former format `v1`."""
-        names = {"contents", "names", "trash"}
-        former = self.root / "v1"
-        for name in names:
+        """Create the folders, and delete the leftovers of interrupted changes."""
+        for name in ("contents", "names", "trash"):
             (self._base / name).mkdir(parents=True, exist_ok=True)
-        with contextlib.suppress(OSError):
-            if {path.name for path in former.iterdir()} == names:  # Otherwise, peerd did not create it.
-                self.discard(former)
         for left_over in self.trash.iterdir():
             shutil.rmtree(left_over, ignore_errors=True)
-        for left_over in self._base.glob(".*.json.*"):  # Temporary files of `write_whole`.
+        for left_over in self._base.glob(f".*.json.{'?' * _TEMPORARY_DIGITS}"):  # Temporary files of `write_whole`.
             with contextlib.suppress(OSError):
                 left_over.unlink()
 
@@ -236,7 +229,7 @@ def write_whole(path: Path, text: str) -> int:
     The file ends with a CRC-32, so that `read_whole` can detect damage from a power loss.
     """
     path.parent.mkdir(parents=True, exist_ok=True)
-    beside = path.with_name(f".{path.name}.{os.urandom(6).hex()}")
+    beside = path.with_name(f".{path.name}.{os.urandom(_TEMPORARY_DIGITS // 2).hex()}")
     sealed = f"{text}\n{_seal(text)}\n"
     try:
         beside.write_text(sealed)

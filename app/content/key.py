@@ -17,8 +17,8 @@ with that digest. So the choice of the key decides whether one client could make
   such a server is a hash of the digest together with the server's host or URL. The client then cannot get the other
   client's content from the cache.
 
-Keys are used as folder names in the cache, and are sent to nodes that run other releases. So their format must not
-change, including how they spell digests and validators (docs/development/design.md, Formats).
+Keys name the folders of the cache, and a rolling upgrade shares chunks by them. Both depend on how keys spell digests
+and validators (docs/development/design.md, Formats).
 """
 
 import hashlib

@@ -1,7 +1,7 @@
 """Names whose content can change, such as tags and URLs, and their *resolutions*: the content that they refer to.
 
-A `Name` is a hash that serves as a lookup key. Names and resolutions are stored, and sent to other nodes. So the hashed
-texts and the fields must not change (docs/development/design.md, Formats).
+A `Name` is a hash that serves as a lookup key. Names and resolutions are stored, so the hashed texts and the fields are
+a part of the cache's format (docs/development/design.md, Formats).
 """
 
 import hashlib
@@ -124,14 +124,6 @@ class Name:
         """
         return cls(hashlib.sha256(f"alike:{url.identity} {fingerprint}".encode()).hexdigest())
 
-    @classmethod
-    def of_headers(cls, name: "Name") -> Self:
-        """Return the name under which the response headers of the file `name` are stored.
-
-        The stored value is a `Resolution.headers_record`.
-        """
-        return cls(hashlib.sha256(f"headers:{name.identity}".encode()).hexdigest())
-
 
 _Fields = tuple[
     tuple[Annotated[str, Field(pattern=file_headers.NAME)], Annotated[str, Field(pattern=file_headers.VALUE)]], ...
@@ -156,16 +148,16 @@ class Resolution:
         digest: the digest of a tag's manifest, of a model hub's stored response, or of a file (`Name.of_copy`). It is
             None for a version of a URL.
         size: the size in bytes, or None if upstream does not report it.
-        validator: identifies the version of a URL. It is None for a tag, or if upstream sends no validator.
+        validator: identifies the version of a URL, or of a model's branch (`commit`). It is None for a tag, or if
+            upstream sends no validator.
         ranged: whether upstream supports `Range`.
         encoding: the `Content-Encoding`, if upstream sends the file only in this form.
         seen_at: when upstream sent the resolution or containerd stored it, in seconds since the epoch. 0 if unknown.
-        headers: the file's other response headers, for clients. Older nodes reject this field, so it is sent only to
-            nodes that ask for it, and is stored separately (`headers_record`).
-        freshness: how long the response may be reused. It is sent only to nodes that ask for it, and is not stored.
+        headers: the file's other response headers, for clients. Only some of them are stored (`lasting`).
+        freshness: how long the response may be reused. It is not stored.
     """
 
-    # A field that this version does not know may change the meaning of the others, as `encoding` did.
+    # An unknown field may change the meaning of the others, as `encoding` does.
     __pydantic_config__ = ConfigDict(extra="forbid")
 
     size: Count | None
@@ -178,6 +170,16 @@ class Resolution:
     seen_at: StrictFloat = field(default=0.0, compare=False)
     headers: _Fields = field(default=(), repr=False, compare=False)
     freshness: Freshness | None = field(default=None, repr=False, compare=False)
+
+    @classmethod
+    def of_commit(cls, commit: str, *, seen_at: float = 0.0) -> Self:
+        """Return the resolution of a model's branch or tag. The commit identifies its version, as an ETag does."""
+        return cls(None, validator=Validator(commit, None, None), seen_at=seen_at)
+
+    @property
+    def commit(self) -> str | None:
+        """The commit of a model's branch or tag. It is None for the version of a file, which has a size."""
+        return self.validator.etag if self.validator is not None and self.size is None else None
 
     def agrees_with(self, other: "Resolution") -> bool:
         """Return whether both resolutions refer to the same manifest or to the same version of a file."""
@@ -192,33 +194,13 @@ class Resolution:
         return self.freshness or of_unknown_chain(self.headers, seen_at=self.seen_at)
 
     @property
-    def headers_record(self) -> "Resolution | None":
-        """This file's response headers as a separate record for storage, or None if no header needs to be stored.
+    def lasting(self) -> Self:
+        """The part of this resolution that is stored for an outage, in which any authorized client may get it."""
+        return replace(self, headers=file_headers.lasting(self.headers), freshness=None)
 
-        The record is a `Resolution` that has the headers as JSON in its `media_type`. Its `headers` field is not used,
-        because older releases reject that field.
-        """
-        lasting = file_headers.lasting(self.headers)
-        if not lasting:
-            return None
-        return Resolution(self.size, validator=self.validator, media_type=json.dumps(lasting), seen_at=self.seen_at)
-
-    def with_headers_of(self, record: "Resolution") -> "Resolution":
-        """Return this resolution with the headers from a `headers_record`. Raises ValueError if they are invalid."""
-        return replace(
-            self, headers=validated(Resolution, {"size": None, "headers": parsed(record.media_type or "")}).headers
-        )
-
-    def to_json(self, *, with_headers: bool = False, with_freshness: bool = False) -> str:
+    def to_json(self) -> str:
         """Return the JSON that is stored on disk and sent to other nodes."""
-        fields = json_fields(self)
-        if not with_headers:
-            del fields["headers"]
-        if not with_freshness:
-            del fields["freshness"]
-        if self.encoding is None:  # Older nodes reject resolutions with unknown fields.
-            del fields["encoding"]
-        return json.dumps(fields)
+        return json.dumps(json_fields(self))
 
     @classmethod
     def from_json(cls, text: str | bytes) -> Self:

@@ -1,7 +1,7 @@
 """The names and media types under which nodes store and exchange the metadata from a hub.
 
-They must not change (docs/development/design.md, Formats). The same holds for the text of a `Target`, and for the bytes
-of `HubResponse.to_bytes` and `FileListing.to_bytes`, because these documents are found by their digests.
+They are a part of the cache's format (docs/development/design.md, Formats). So are the text of a `Target`, and the
+bytes of `HubResponse.to_bytes` and `FileListing.to_bytes`, because these documents are found by their digests.
 """
 
 import hashlib

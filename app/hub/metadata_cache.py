@@ -26,13 +26,13 @@ from app.content.keyed_hash import KeyedHash
 from app.content.location import HubRequest
 from app.content.names import Name, Resolution
 from app.content.source import NoCollapser, RequestCollapser
-from app.content.validator import Validator
 from app.errors import BadRequest, SourceLied, UpstreamUnavailable
 from app.hub.formats import LISTING_TYPE, RESPONSE_TYPE, Kind, name_of, revision_of
 from app.hub.listing import FileListing, ListedFile, commit_in
 from app.hub.response import HEADER_BYTES_MAX, HubDenied, HubResponse, Streamed
 from app.hub.source import HubSource, NotAList, Unlisted
 from app.hub.target import Target, parse_target
+from app.migrations import former_keys
 from app.resolver.build import Core
 from app.resolver.documents import Documents, bytes_of
 from app.response_date import ResponseDate
@@ -138,9 +138,9 @@ class MetadataCache:
         """Return the target at the last commit that any node knows for its revision, or None if none is known."""
         if target.is_pinned:
             return target
-        for name in self._commit_names(target, is_private=is_private):
-            if (commit := await self._resolver.last_known(name)) is not None:
-                return _at(target, commit)
+        name = self._commit_name(target, is_private=is_private)
+        if commit := await self._resolver.last_known(name) or self._former_commit(target, is_private=is_private):
+            return _at(target, commit)
         refs = await self.last_response(target.refs, is_private=is_private)
         listed = commit_in(refs[0].fields(), unquote(target.revision)) if refs else None
         return None if listed is None else target.at(listed)
@@ -149,23 +149,23 @@ class MetadataCache:
         """Return the target at the commit that this node has stored for its revision, or None."""
         if target.is_pinned:
             return target
-        known = filter(None, map(self._resolver.remembered, self._commit_names(target, is_private=is_private)))
-        return next((_at(target, commit) for commit in known), None)
+        name = self._commit_name(target, is_private=is_private)
+        commit = self._resolver.remembered(name) or self._former_commit(target, is_private=is_private)
+        return None if commit is None else _at(target, commit)
 
-    def _commit_names(self, target: Target, *, is_private: bool) -> list[Name]:
-        """Return the names under which the commit of the target's revision may be stored.
+    def _commit_name(self, target: Target, *, is_private: bool) -> Name:
+        """Return the name of the commit of the target's revision. All spellings of a revision have the same name."""
+        return self._name("commit", revision_of(target.description), is_private=is_private)
 
-        The first name has the repository and revision in normalized form. If the client has spelled them differently, a
-        second name has the client's spelling, because older releases of peerd store the commit under that name.
-        """
-        revisions = dict.fromkeys(map(revision_of, (target.description, target)))
-        return [self._name("commit", request, is_private=is_private) for request in revisions]
+    def _former_commit(self, target: Target, *, is_private: bool) -> Resolution | None:
+        name = former_keys.commit_name(self._source.url, target.repository, target.revision, is_private=is_private)
+        return self._resolver.remembered(name)
 
     async def _commit(self, target: Target, credential: str | None, collapser: RequestCollapser) -> Resolution:
         async def ask() -> Resolution:
-            return Resolution(None, validator=Validator(await self._source.commit(target, credential), None, None))
+            return Resolution.of_commit(await self._source.commit(target, credential))
 
-        name = self._commit_names(target, is_private=credential is not None)[0]
+        name = self._commit_name(target, is_private=credential is not None)
         request = HubRequest(self._source.url, str(target), "commit")
         return await self._resolve(name, request, credential, ask, collapser, _has_commit, None)
 
@@ -197,7 +197,7 @@ class MetadataCache:
 
     async def read_listing(self, found: Resolution, *, is_private: bool) -> FileListing | None:
         """Return the file list that `found` refers to, from this node or a peer. None if no node has a valid copy."""
-        if found.digest is None or found.media_type != LISTING_TYPE:  # Older releases respond with a single page.
+        if found.digest is None or found.media_type != LISTING_TYPE:
             return None
         entry = await self._entry_of(found.digest, is_private=is_private)
         if (listing := self._listings.get(found.digest)) is not None or entry is None:
@@ -352,8 +352,8 @@ class MetadataCache:
         """
         if target.is_pinned:
             return {}
-        name = self._commit_names(target, is_private=is_private)[0]
-        return {name: Resolution(None, validator=Validator(commit.revision, None, None), seen_at=commit.seen_at)}
+        name = self._commit_name(target, is_private=is_private)
+        return {name: Resolution.of_commit(commit.revision, seen_at=commit.seen_at)}
 
     async def pages(self, tree: Target, *, is_private: bool) -> list[Target]:
         """Return the targets of a file list's pages after the first, by following the `next` links of stored pages."""
@@ -456,11 +456,11 @@ class MetadataCache:
 
 
 async def _has_commit(found: Resolution) -> bool:
-    return found.validator is not None and found.validator.etag is not None
+    return found.commit is not None
 
 
-def _at(target: Target, commit: Resolution) -> Target:
-    """Return the target with its revision replaced by `commit`. Raises SourceLied if that record has no commit ID."""
-    if commit.validator is None or commit.validator.etag is None:
+def _at(target: Target, found: Resolution) -> Target:
+    """Return the target with its revision replaced by the commit in `found`. Raises SourceLied if there is none."""
+    if found.commit is None:
         raise SourceLied(f"another node names no commit for {target}")
-    return replace(target, revision=commit.validator.etag, seen_at=commit.seen_at)
+    return replace(target, revision=found.commit, seen_at=found.seen_at)

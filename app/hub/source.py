@@ -201,7 +201,7 @@ class HubSource:
         # A mirror may pass on the ETag of the hub's storage, which looks like a SHA-256 but is another hash.
         if "X-Linked-Etag" in received.headers and _SHA256.fullmatch(etag):
             return HubResponse.of_file(target.revision, etag, size, Digest("sha256", etag)), None
-        # Older releases took every such ETag for the digest, so a digest that equals the ETag is not reused.
+        # A digest that equals the ETag is not reused, because it may have been copied from the ETag and not computed.
         is_computed = known is not None and known.digest is not None and known.digest.hex != etag
         if known is not None and is_computed and etag and known.headers.get("etag") == f'"{etag}"':
             return known, None

@@ -8,7 +8,6 @@ goals and subjects are also stored in `kept.json`, so a change of them needs a s
 
 import hashlib
 import json
-import operator
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from enum import StrEnum
@@ -16,7 +15,7 @@ from functools import cached_property, lru_cache
 from hashlib import blake2b
 from typing import Annotated, Final
 
-from pydantic import Field, PlainSerializer, TypeAdapter
+from pydantic import PlainSerializer, TypeAdapter
 
 from app.access.formats import AccessRecord
 from app.content.names import Name, Resolution
@@ -115,7 +114,6 @@ def _short_hash(text: str) -> str:
 
 # The file `kept.json`
 
-_ADDED = Field(exclude_if=operator.not_)
 _StoredRecord = Annotated[AccessRecord, PlainSerializer(lambda record: record.model_dump(exclude_defaults=True))]
 
 
@@ -133,14 +131,12 @@ class KeptCopy:
         keys: the cache's content keys for the items in `parts`.
         is_private: whether this is a model that needs a token.
         is_deleted: whether this is an image for which upstream's last response was 404.
-        subject: the hash of the repository or URL (`Goal.subject`); None if peerd 0.4.0 or older has stored the record.
+        subject: the hash of the repository or URL (`Goal.subject`); empty if it is unknown.
         names: what the copy's tags, URLs and hub requests resolve to, so that these names can be resolved without
             upstream. The dictionary maps `Name.identity` to `Resolution.to_json()`.
         was_named: for an image, whether upstream itself has confirmed that the listed reference resolves to this
-            version. A confirmation to another node that keeps the image counts too. peerd 0.6.0 and older do not store
-            this.
-        records: the access records that say who may read this copy, by `record_id`. peerd 0.6.0 and older do not store
-            them here.
+            version. A confirmation to another node that keeps the image counts too.
+        records: the access records that say who may read this copy, by `record_id`.
     """
 
     version: str
@@ -149,10 +145,10 @@ class KeptCopy:
     keys: tuple[str, ...] = ()
     is_private: bool = False
     is_deleted: bool = False
-    subject: str | None = None
+    subject: str = ""
     names: dict[str, str] = field(default_factory=dict)
-    was_named: Annotated[bool, _ADDED] = False
-    records: Annotated[dict[str, _StoredRecord], _ADDED] = field(default_factory=dict)
+    was_named: bool = False
+    records: dict[str, _StoredRecord] = field(default_factory=dict)
 
     @cached_property
     def resolutions(self) -> dict[Name, Resolution]:

@@ -43,13 +43,14 @@ It sleeps for the rest of the time, to leave the disk and the CPU to clients.
 """
 
 
-def stored_kept_copies(layout: Layout) -> dict[str, KeptCopy]:
+def stored_kept_copies(layout: Layout, unsaved: str | None = None) -> dict[str, KeptCopy]:
     """Return the kept copies that the previous process saved, by goal ID.
 
-    The result is empty if the file is missing or unreadable.
+    The result is empty if the file is missing or unreadable. `unsaved` is the file's text, if the migration could not
+    write it.
     """
     try:
-        return KEPT_JSON.validate_json(read_whole(layout.kept))
+        return KEPT_JSON.validate_json(unsaved or read_whole(layout.kept))
     except (FileNotFoundError, NotADirectoryError):
         return {}
     except (OSError, ValueError) as error:
@@ -91,7 +92,7 @@ class KeptCopies:
         self._on_names: Callable[[Mapping[Name, Resolution]], None] = lambda _names: None
         self._on_records: Callable[[Mapping[str, AccessRecord]], None] = lambda _records: None
         self._records: dict[str, AccessRecord] = {}
-        self._goals_by_subject: dict[str | None, list[str]] = {}
+        self._goals_by_subject: dict[str, list[str]] = {}
         self._whole_keys: set[str] = set()
         for kept_copy in stored.values():
             self._merge_records((), kept_copy.records)
@@ -114,8 +115,8 @@ class KeptCopies:
     def follow_records(self, on_records: Callable[[Mapping[str, AccessRecord]], None]) -> None:
         """Register a callback for the access records of kept copies.
 
-        `on_records` is called with a copy's records when `set_records` stores them, when the copy is given up, and when
-        another version replaces the copy.
+        `on_records` is called with a copy's records when the copy is given up, and when another version replaces the
+        copy.
         """
         self._on_records = on_records
 
@@ -306,15 +307,10 @@ class KeptCopies:
         self._change(goal_id, replace(kept_copy, keys=keys))
         self._protect()
 
-    def describe(self, goal_id: str, subject: str, names: dict[str, str]) -> None:
-        """Set the repository hash (`subject`) and the resolved `names` of a copy saved by peerd 0.4.0 or older."""
-        self._change(goal_id, replace(self._by_goal[goal_id], subject=subject, names=names))
-
     def set_records(self, goal_id: str, records: dict[str, AccessRecord]) -> None:
         """Store the access records that say who may read a goal's copy, unless the copy was given up meanwhile."""
         if (kept_copy := self._by_goal.get(goal_id)) is not None:
             self._change(goal_id, replace(kept_copy, records=records))
-            self._on_records(records)
 
     def update(self, goal_id: str, *, is_deleted: bool, seen_at: float = 0.0, was_named: bool = False) -> None:
         """Update the record of a goal's kept copy after a check of upstream. Do nothing if this node has no copy."""

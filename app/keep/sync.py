@@ -50,8 +50,6 @@ class Syncer:
         """
         content = content_of(progress.goal, self._context)
         self._kept_copies.save()
-        if (kept_copy := content.kept_copy) is not None and kept_copy.subject is None:
-            content.upgrade(kept_copy)
 
         was_steady = progress.is_checked and progress.is_steady
         progress.upstream_state = upstream_state = await content.ask(progress)

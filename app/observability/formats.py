@@ -1,6 +1,6 @@
 """The format of the stored labels, and the units in which nodes report their downloads to each other.
 
-They must not change (docs/development/design.md, Formats).
+A change to the labels needs a step in `app.migrations` (docs/development/design.md, Formats).
 """
 
 import hashlib

@@ -286,7 +286,7 @@ class CollapsingRoutes:
                 found = await hub.metadata.resolve(location, collapser)
             case BlobInRegistry():
                 raise BadRequest("a blob has no name to resolve")
-        return found.to_json(with_headers=True, with_freshness=True).encode()
+        return found.to_json().encode()
 
     async def _manifest(self, question: NameQuestion) -> bytes:
         location = question.location()

@@ -27,6 +27,7 @@ from app.content.login_pages import Seen, is_page
 from app.content.names import Name, Resolution
 from app.content.source import MetadataSource, Stat
 from app.content.url_digest import digest_in_path
+from app.migrations import former_keys
 from app.resolver.fingerprints import Fingerprints
 from app.resolver.resolver import Resolver
 
@@ -122,12 +123,9 @@ class FileKeys:
         key = ContentKey.of_url(location.url, version.validator, version.encoding)
         if (credential := location.credential) is not None and (location.headers or not version.validator.is_unique):
             return key.personal(await self._fingerprints.of(credential, location.host, location.requester))
-        shared = ContentKey.of_alike(location.url, version.validator, version.size, version.encoding)
-        # Earlier releases cached such a file under a key with its whole query. Use that key if nodes have bytes under
-        # it.
-        if shared is None or self.is_here(key):
+        if (alike := ContentKey.of_alike(location.url, version.validator, version.size, version.encoding)) is None:
             return key
-        return shared if self.is_here(shared) or not await self.is_anywhere(key) else key
+        return await former_keys.key_in_use(self, exact=key, alike=alike, is_kept=location.is_kept)
 
     def has_whole(self, url: str, version: Resolution) -> bool:
         """Return whether this node has the complete file for a version of a URL.
@@ -189,21 +187,6 @@ class FileKeys:
         # Prefer the hash of a complete copy to the redirect, because the copy may be damaged.
         if not (self.has_digest(key) or self.is_whole_here(key)):
             await self.note_digest(key, digest, stat.size)
-
-    async def was_cached_as_file(self, location: FileAtUrl, digest: Digest) -> bool:
-        """Return whether a blob is cached under its URL, and should be read under that key instead of its digest.
-
-        peerd 0.4.0 and older cached most blobs that were requested by URL under that URL. Those cache entries stay in
-        use, because upstream may no longer have the blobs.
-        """
-        name = Name.of_url(location.url)
-        version = self._resolver.remembered(name)
-        if self.has_blob(digest, location.host):
-            return version is not None and self.has_whole(location.url, version)
-        version = version or await self._resolver.last_known(name)
-        if version is None or version.validator is None:
-            return False
-        return await self.is_anywhere(ContentKey.of_url(location.url, version.validator, version.encoding))
 
     def has_blob(self, digest: Digest, host: str) -> bool:
         """Return whether this node has or is fetching any bytes of the blob.

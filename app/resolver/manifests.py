@@ -262,8 +262,7 @@ class Manifests:
     def _read(self, location: ManifestInRegistry, digest: Digest, entry: Entry) -> FoundManifest | None:
         """Read a manifest from its cache entry; return None if the entry is unreadable or is not a manifest.
 
-        An entry that is not a manifest is deleted. Such entries exist because earlier releases could cache a login page
-        as a manifest.
+        An entry that is not a manifest, such as a login page, is deleted.
         """
         try:
             return self._found(location, digest, bytes_of(entry), entry.meta.media_type or "", entry)

@@ -11,7 +11,6 @@ other stored resolutions are dropped when there are too many, but this resolutio
 import math
 import time
 from collections.abc import Awaitable, Callable, Hashable, Iterable, Mapping, Sequence
-from contextlib import suppress
 from dataclasses import dataclass, replace
 from itertools import product
 from weakref import WeakValueDictionary
@@ -175,14 +174,15 @@ class Resolver:
             own.advance(asked_at, answer)
             if (found := own.found) is None:
                 return answer
-            if not (is_trial or _is_for_one_credential(location, found)) and stored.advance(own.asked_at, found):
+            is_for_all = not (is_trial or _is_for_one_credential(location, found))
+            if is_for_all and stored.advance(own.asked_at, found) and _names_a_version(found):
                 await self.store(name, found)
             await self._put(name, credential, CachedResolution(found, is_trial), reuse)
             return found
 
         async def from_nodes() -> Resolution | None:
             asked_at = self.clock()
-            # Check the age: older versions of peerd also send a remembered resolution if their upstream fails.
+            # Check the age, because the peer may have a longer `--tag-ttl`.
             found = await collapser.resolve(name, location)
             is_usable = found is not None and found.seen_at >= since and await usable(found)
             return await remember(found, min(asked_at, found.seen_at)) if found and is_usable else None
@@ -246,32 +246,14 @@ class Resolver:
         await self._save(name, replace(found, seen_at=self.clock()))
 
     async def store(self, name: Name, found: Resolution) -> None:
-        """Store and advertise a resolution from upstream, together with a file's headers.
+        """Store and advertise a resolution from upstream.
 
-        Nothing is stored in two cases:
-
-        - `found` has neither a digest nor a validator (such as an ETag).
-        - The same resolution is already stored, and its date would advance by `ttl_seconds` at most.
+        Nothing is written if the same resolution is stored, and its date would advance by `ttl_seconds` at most.
         """
-        if not _names_a_version(found):
-            return
         known = self._table.get(name)
-        if known is None or known != found or found.seen_at - known.seen_at > self.ttl_seconds:
+        is_same = known is not None and known == found and known.headers == found.lasting.headers
+        if known is None or not is_same or found.seen_at - known.seen_at > self.ttl_seconds:
             await self._save(name, found)
-            if (record := found.headers_record) is not None:
-                await self._save(Name.of_headers(name), record)
-
-    async def with_headers(self, name: Name, found: Resolution) -> Resolution:
-        """Return a file's resolution `found`, with upstream's response headers added if any node has stored them."""
-        of_headers = Name.of_headers(name)
-        for record in await self.known(of_headers, Name.of_kept(of_headers)):
-            if record.agrees_with(found):
-                # Store the headers here too, so that they last as long as the resolution.
-                if self.remembered(of_headers) is None:
-                    await self._save(of_headers, record)
-                with suppress(ValueError):
-                    return found.with_headers_of(record)
-        return found
 
     async def known(self, *names: Name, thorough: bool = False) -> list[Resolution]:
         """Return the resolutions that this node, its containerd and other nodes have for these names, newest first.
@@ -296,7 +278,7 @@ class Resolver:
         heard = await self.known(name)
         # Ask thoroughly, because one replica may have missed the newest version.
         kept = await self.known(Name.of_kept(name), thorough=True)
-        # An older release, or a node that knew no other replica, may have taken a login page for the file.
+        # A node that knew no other replica may have taken a login page for the file.
         heard, kept = [
             [one for one in some if not is_page_for(kept, one.media_type, one.validator)] for some in (heard, kept)
         ]
@@ -323,9 +305,8 @@ class Resolver:
     async def forget(self, name: Name) -> None:
         """Delete the resolution of a name that upstream does not know any more."""
         await self.expire(name)
-        for one in (name, Name.of_headers(name)):
-            if self._table.forget(one):
-                self._listener.withdraw([advertised.name(one.identity)])
+        if self._table.forget(name):
+            self._listener.withdraw([advertised.name(name.identity)])
 
     async def expire(self, name: Name) -> None:
         """Drop a name's resolutions from memory, so that the next request resolves the name again.

@@ -3,7 +3,6 @@
 import pytest
 
 from app.access.formats import (
-    BEFORE_RECORDS,
     GRANTS_MAX,
     PUBLIC,
     AccessRecord,
@@ -11,6 +10,7 @@ from app.access.formats import (
     DenialExtent,
     Line,
     LineKind,
+    confirmed_in,
     mark_of,
     pod_line,
     pod_with,
@@ -70,9 +70,6 @@ def is_refused(marks: set[str], principal: str, key: ContentKey, *, is_deleted: 
         ),
         pytest.param(AccessReport(content=AccessRecord(grants={"alice": 7})), Denied.UNKNOWN, id="granted to another"),
         pytest.param(AccessReport(is_from_host=True), Denied.UNKNOWN, id="cached without a record"),
-        pytest.param(
-            AccessReport(content=AccessRecord(grants={BEFORE_RECORDS: None})), IN_OUTAGE, id="an older version's file"
-        ),
         pytest.param(AccessReport(content=OPENED), IN_OUTAGE, id="copy of an open image"),
         pytest.param(AccessReport(content=OPENED, scope=REFUSED), Denied.UNKNOWN, id="the same, and refused since"),
         pytest.param(
@@ -99,6 +96,11 @@ def is_refused(marks: set[str], principal: str, key: ContentKey, *, is_deleted: 
 )
 def test_digest_for_anonymous_client(report: AccessReport, expected: Verdict) -> None:
     assert verdict(report) == expected
+
+
+def test_file_is_never_open_like_an_imported_image() -> None:
+    known = Knowledge(key=ContentKey("url:1"), scope=SCOPE, report=AccessReport(content=OPENED), is_by_digest=False)
+    assert decide(known, Requester.NODE, None) is Denied.UNKNOWN
 
 
 def test_file_is_public_until_upstream_refuses_it() -> None:
@@ -143,12 +145,13 @@ def test_pod_gets_only_the_kept_parts_that_upstream_gave_to_its_password() -> No
     assert for_pod("alice", ContentKey("other")) is for_pod("bob", KEY) is Denied.UNKNOWN
 
 
-def test_credential_gets_a_layer_that_containerd_has_in_an_image_of_its_repository() -> None:
+def test_credential_gets_a_layer_only_if_it_is_confirmed_in_its_repository() -> None:
     accepted = REFUSED.granted("alice", None)
+    confirmed = AccessRecord(grants={confirmed_in(SCOPE): None})
     reports = [
+        AccessReport(scope=accepted, content=confirmed),
         AccessReport(scope=accepted, is_in_closed_image=True),
-        AccessReport(scope=accepted),
-        AccessReport(scope=REFUSED, is_in_scope=True),
+        AccessReport(scope=REFUSED, content=confirmed, is_in_scope=True),
     ]
     found = [verdict_for(one, "alice") for one in reports]
     assert found == [Allowed(), Denied.UNKNOWN, Denied.UNKNOWN]

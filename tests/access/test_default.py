@@ -84,18 +84,15 @@ def test_registry_that_redirects_gets_the_credential_of_the_node(world: World, t
         assert {target: gets(node, target) for target in private} == private
 
 
-@pytest.mark.parametrize("is_older", [True, False], ids=["of a version without records", "that has lost them"])
-def test_cache_without_records_is_closed_except_for_older_files(world: World, tmp_path: Path, is_older: bool) -> None:
+def test_cache_that_has_lost_its_records_is_closed(world: World, tmp_path: Path) -> None:
     files = f"/blobs/{world.origin.url}/files"
-    public = {f"{files}/open": world.files["open"]} if is_older else {}
-    public[WEIGHTS.format("open")] = world.models["open"]
+    public = {WEIGHTS.format("open"): world.models["open"]}
     closed = [*image(world, "alice/app"), *image(world, "open/app"), f"{files}/signed?sv=1&sig=right", f"{files}/open"]
     with local_node(tmp_path, *world.options, *NOW) as node:
         assert all(gets(node, target, ALICE if "alice" in target else None) for target in (*public, *closed))
         node.stop()
         shutil.rmtree(tmp_path / "node/v2/consent")
-        if is_older:
-            (tmp_path / "node/v2/labels.json").unlink()
+        (tmp_path / "node/v2/labels.json").unlink()
         world.cause("500")
         node.start()
         node.restart()

@@ -81,7 +81,6 @@ def test_honest_layer_is_downloaded_once_and_kept(world: World, tmp_path: Path, 
 
 
 def test_peer_cannot_have_a_digest_checked_at_another_url(world: World, tmp_path: Path) -> None:
-    """Nodes up to 0.7.0 send this request for a foreign layer."""
     private = world.images["alice/app"].layer
     url = world.origin.at("/other", file(bytes(len(private))))
     with local_node(tmp_path, *world.options, *NOW) as node:

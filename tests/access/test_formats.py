@@ -1,6 +1,6 @@
 """What nodes store and say about consent.
 
-The literals are those of releases: see docs/development/design.md, Formats.
+A changed literal needs a migration: see docs/development/design.md, Formats.
 """
 
 import json
@@ -47,7 +47,6 @@ async def authorizers(tmp_path: Path) -> AsyncIterator[Authorizers]:
 def test_marks() -> None:
     assert SCOPE.identity[:32] == IN_SCOPE
     assert formats.PUBLIC == "public"
-    assert formats.BEFORE_RECORDS == "cached before 0.2.0"
     assert formats.ANY_SIGNATURE == "any"
     assert formats.node_in(SCOPE) == f"node-{IN_SCOPE}"
     assert formats.unrestricted_in(SCOPE) == f"open in {IN_SCOPE}"
@@ -120,7 +119,7 @@ SENT_REPORT = {
 
 def test_report_with_all_fields() -> None:
     assert json.loads(REPORT.model_dump_json(exclude_defaults=True)) == SENT_REPORT
-    assert AccessReport.model_validate_json(json.dumps({**SENT_REPORT, "from_a_newer_node": 1})) == REPORT
+    assert AccessReport.model_validate_json(json.dumps({**SENT_REPORT, "unknown": 1})) == REPORT
 
 
 def test_meaning_of_missing_fields() -> None:
@@ -137,7 +136,8 @@ def test_meaning_of_missing_fields() -> None:
 
 GRANTED = {
     "consent/21/2134d5dd6d1fc3bdca6e27aad4ced8c4a5d5688e9b988eacf22e8212359f644d.json": (
-        b'{"is_private":true,"grants":{"dda039460172308683e8951ab40f38d9":1000}}\n"fb6ba37f"\n'
+        b'{"is_private":true,"grants":{"confirmed in 2cc419eaa5e675d379d98992d1d50e5b":1000,'
+        b'"dda039460172308683e8951ab40f38d9":1000}}\n"4225bbdd"\n'
     ),
     "consent/2c/2cc419eaa5e675d379d98992d1d50e5b96915f23297d8bd5d6d6d94bc76fc99a.json": (
         b'{"is_private":true,"is_refused":true,"grants":{"dda039460172308683e8951ab40f38d9":null}}\n"b62e8c72"\n'
@@ -145,14 +145,6 @@ GRANTED = {
     "refused/others/closed-2cc419eaa5e675d379d98992d1d50e5b": b"",
 }
 """The files after upstream has refused an anonymous request, and given LAYER to ALICE."""
-
-CONFIRMED = {
-    "consent/21/2134d5dd6d1fc3bdca6e27aad4ced8c4a5d5688e9b988eacf22e8212359f644d.json": (
-        b'{"is_private":true,"grants":{"confirmed in 2cc419eaa5e675d379d98992d1d50e5b":1000,'
-        b'"dda039460172308683e8951ab40f38d9":1000}}\n"4225bbdd"\n'
-    )
-}
-"""What releases after 0.7.0 write in place of one of these files."""
 
 DENIALS = {
     "SCOPE": "refused/accepted/dda039460172308683e8951ab40f38d9",
@@ -166,7 +158,7 @@ def stored_by(node: GatedNode) -> dict[str, bytes]:
     return files_in(node.cache.layout.root / "v2")
 
 
-async def upgraded(authorizers: Authorizers, files: dict[str, bytes]) -> GatedNode:
+async def started_with(authorizers: Authorizers, files: dict[str, bytes]) -> GatedNode:
     """A node that starts with these files during an outage."""
     node = await authorizers.node()
     write_files(node.cache.layout.root / "v2", files)
@@ -179,12 +171,11 @@ async def test_grant_is_written(authorizers: Authorizers) -> None:
     node = await authorizers.node()
     authorizers.registry.sizes[ALICE] = SIZE
     assert await node.admits(LAYER, ALICE)
-    assert stored_by(node) == GRANTED | CONFIRMED
+    assert stored_by(node) == GRANTED
 
 
-@pytest.mark.parametrize("files", [GRANTED, GRANTED | CONFIRMED], ids=["up to 0.7.0", "later"])
-async def test_grant_is_read(authorizers: Authorizers, files: dict[str, bytes]) -> None:
-    node = await upgraded(authorizers, files)
+async def test_grant_is_read(authorizers: Authorizers) -> None:
+    node = await started_with(authorizers, GRANTED)
     assert await node.admits(LAYER, ALICE)
     assert not await node.admits(LAYER, ANONYMOUS)
 
@@ -205,7 +196,7 @@ async def test_denials_are_written(authorizers: Authorizers) -> None:
 
 @pytest.mark.parametrize("extent", DenialExtent)
 async def test_denial_is_read(authorizers: Authorizers, extent: DenialExtent) -> None:
-    node = await upgraded(authorizers, {**GRANTED, DENIALS[extent.name]: b""})
+    node = await started_with(authorizers, {**GRANTED, DENIALS[extent.name]: b""})
     assert not await node.admits(LAYER, ALICE)
 
 
@@ -224,7 +215,7 @@ async def test_denials_of_the_node_itself_are_written_and_read(authorizers: Auth
         "others/node-2cc419eaa5e675d379d98992d1d50e5b",
     ]
 
-    restarted = await upgraded(authorizers, {f"refused/{mark}": b"" for mark in marks})
+    restarted = await started_with(authorizers, {f"refused/{mark}": b"" for mark in marks})
     assert restarted.records.get(SCOPE).is_refused
     assert restarted.cluster_records.is_node_denied(KEY, SCOPE)
 
@@ -252,7 +243,7 @@ async def test_access_list_is_written_and_read(authorizers: Authorizers) -> None
     node.records.lists.add(SCOPE, AccessList({Line(LineKind.ACCEPTED, PRINCIPAL): 1500}))
     assert stored_by(node) == {name: b""}
 
-    authorizers.replicas = [await upgraded(authorizers, {name: b""})]
+    authorizers.replicas = [await started_with(authorizers, {name: b""})]
     assert await authorizers.replicas[0].admits(LAYER, ALICE)
 
 

@@ -52,7 +52,6 @@ async def test_record_survives_a_restart_and_a_damaged_one_is_private(cache: Chu
 
 async def test_record_that_the_disk_refused_is_saved_later(cache: ChunkCache) -> None:
     records, key = LocalRecords(cache, dict, Listed()), cached(cache, b"data")
-    cache.layout.records.rmdir()
     cache.layout.records.touch()
     records.put(key, PRIVATE)
     cache.layout.records.unlink()
@@ -68,16 +67,10 @@ async def test_revision_grows_until_a_refused_record_is_saved(cache: ChunkCache)
         records.put(SCOPE, PRIVATE)
         return records.revision > before
 
-    cache.layout.records.rmdir()
     cache.layout.records.touch()
     assert [grows_by_put(), grows_by_put()] == [True, True]
     cache.layout.records.unlink()
     assert [grows_by_put(), grows_by_put()] == [True, False]
-
-
-async def test_copy_without_a_record_is_reported_as_private(cache: ChunkCache) -> None:
-    """Release 0.3.0 would take it for open."""
-    assert LocalRecords(cache, dict, Listed()).report(cached(cache, b"data"), SCOPE, "reg.test").content.is_private
 
 
 def test_denials_survive_a_restart_and_a_flood_displaces_none_of_a_known_credential(tmp_path: Path) -> None:

@@ -17,13 +17,11 @@ from app.access.rules.policy import Mode
 from app.cache.chunk_cache import ChunkCache
 from app.concurrency.tasks import Tasks
 from app.content.digest import Digest
-from app.content.key import ContentKey
 from app.errors import ContentUnknown, SourceLied, UpstreamDown, UpstreamUnavailable
 from app.response_date import ResponseDate
 from tests.access.authorizers import (
     ALICE,
     BOB,
-    HOST,
     INTERVAL_SECONDS,
     LAYER,
     MANIFEST,
@@ -341,8 +339,6 @@ async def test_replica_passes_its_access_on_to_a_new_password(cluster: Cluster) 
     await asyncio.sleep(2)
     others = [await cluster.node(credential=one) for one in (TUESDAY, Identity("Basic other", is_node=True), None)]
     assert [await pulls(one) for one in others] == [True, False, False]
-    for_older_nodes = replica.records.report(ContentKey.of_digest(LAYER), SCOPE, HOST).content
-    assert for_older_nodes.grants_to(principal_in(SCOPE, TUESDAY.secret))
 
 
 @in_cluster

@@ -209,7 +209,7 @@ async def test_label_on_a_prepared_layer_proves_nothing(authorizers: Authorizers
     assert not await node.admits(LAYER, ALICE)
 
 
-async def test_grant_from_an_earlier_release_confirms_a_layer(authorizers: Authorizers) -> None:
+async def test_grant_confirms_a_layer_whose_record_has_dropped_the_mark(authorizers: Authorizers) -> None:
     node = await authorizers.node()
     authorizers.registry.sizes = {ALICE: SIZE, BOB: SIZE}
     assert [await node.admits(LAYER, BOB), await node.admits(MANIFEST, ALICE)] == [True, True]
@@ -218,15 +218,13 @@ async def test_grant_from_an_earlier_release_confirms_a_layer(authorizers: Autho
     assert await node.admits(LAYER, ALICE)
 
 
-async def test_word_of_an_earlier_release_does_not_outlast_its_node(authorizers: Authorizers) -> None:
-    old, node = await authorizers.node(), await authorizers.node()
+async def test_image_in_a_peers_containerd_confirms_no_layer(authorizers: Authorizers) -> None:
+    """A manifest can list any digest."""
+    peer, node = await authorizers.node(), await authorizers.node()
     authorizers.registry.sizes = {ALICE: SIZE}
     assert await node.admits(MANIFEST, ALICE)
-    old.records = Mock(report=lambda *_: AccessReport(is_in_closed_image=True))
+    peer.records = Mock(report=lambda *_: AccessReport(is_in_closed_image=True))
     authorizers.begin_outage()
-    assert await node.admits(LAYER, ALICE)
-    authorizers.nodes.remove(old)
-    node.restart()
     assert not await node.admits(LAYER, ALICE)
 
 

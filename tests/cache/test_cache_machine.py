@@ -108,7 +108,6 @@ class CacheMachine(RuleBasedStateMachine):
             self.root, quota=QUOTA, chunk_size=CHUNK, threads=threads, clock=self.clock, listener=self.listener
         ).open()
         self.cache = await self.stack.enter_async_context(opened)
-        self.cache.layout.records.mkdir(exist_ok=True)  # Otherwise a restart finds a cache of peerd 0.1.x.
         self.pinned = {}
 
     def _entries(self, text: str) -> list[Entry]:

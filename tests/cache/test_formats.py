@@ -1,6 +1,6 @@
 """The cache's files, and its keys in gossip.
 
-The literals are those of releases: see docs/development/design.md, Formats.
+A changed literal needs a migration: see docs/development/design.md, Formats.
 """
 
 from collections.abc import AsyncIterator
@@ -88,11 +88,12 @@ def test_order_of_reads(tmp_path: Path) -> None:
 
 
 def test_resolution_of_a_name(tmp_path: Path) -> None:
-    NameTable(unopened_cache(tmp_path)).put(Name("abcd"), Resolution(5))
+    NameTable(unopened_cache(tmp_path)).put(Name("abcd"), Resolution(5, headers=(("vary", "accept"), ("x-user", "a"))))
     assert files_in(tmp_path) == {
         "v2/names/ab/abcd.json": (
             b'{"size": 5, "digest": null, "media_type": null, "validator": null, "last_modified": null,'
-            b' "ranged": true, "seen_at": 0.0}\n"10b1b0fd"\n'
+            b' "ranged": true, "encoding": null, "seen_at": 0.0, "headers": [["vary", "accept"]], "freshness": null}'
+            b'\n"8eb320e6"\n'
         )
     }
     assert NameTable(unopened_cache(tmp_path)).get(Name("abcd")) == Resolution(5)

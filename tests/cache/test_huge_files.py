@@ -24,7 +24,6 @@ FOOTER = b"PAR1"
 @asynccontextmanager
 async def opened(folder: Path) -> AsyncIterator[ChunkCache]:
     async with Threads() as threads, ChunkCache(folder, quota=QUOTA, chunk_size=MIB, threads=threads).open() as cache:
-        cache.layout.records.mkdir(exist_ok=True)  # Otherwise a restart finds a cache of peerd 0.1.x.
         yield cache
 
 

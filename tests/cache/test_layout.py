@@ -12,26 +12,6 @@ from app.content.key import ContentKey
 from tests.content.core import running_core
 
 
-def test_cache_of_the_former_format_is_deleted(tmp_path: Path) -> None:
-    """The checksum algorithm has changed since, so no old chunk would be valid, and the space is needed."""
-    for name in ("contents/aa", "names", "trash"):
-        (tmp_path / "v1" / name).mkdir(parents=True)
-    kept = tmp_path / "v2" / "contents" / "aa"
-    kept.mkdir(parents=True)
-    Layout(tmp_path).prepare()
-    assert [folder.name for folder in tmp_path.iterdir()] == ["v2"]
-    assert kept.exists()
-    assert not list((tmp_path / "v2" / "trash").iterdir())
-
-
-def test_folders_that_peerd_did_not_create_are_kept(tmp_path: Path) -> None:
-    foreign = [tmp_path / name for name in ("v0/mine", "v1/mine", "v1/contents", "v3/contents", "var/mine")]
-    for folder in foreign:
-        folder.mkdir(parents=True)
-    Layout(tmp_path).prepare()
-    assert all(folder.exists() for folder in foreign)
-
-
 async def test_only_damaged_entries_are_deleted(tmp_path: Path) -> None:
     damaged, foreign = (tmp_path / "v2" / "contents" / name for name in (f"ab/{'ab' * 32}", "en/guide"))
     for folder in (damaged, foreign):

@@ -177,7 +177,6 @@ async def running_core(
         ).open() as cache,
         Tasks() as tasks,
     ):
-        cache.layout.records.mkdir(exist_ok=True)  # As a node does. Otherwise a restart finds a cache of peerd 0.1.x.
         downloader = Downloader(
             cache,
             selector,

@@ -25,11 +25,6 @@ def test_encoding_survives_saving_a_resolution() -> None:
     assert Resolution.from_json(compressed.to_json()) == compressed
 
 
-def test_released_nodes_can_read_the_resolution_of_a_plain_file() -> None:
-    fields = json.loads(Resolution(3, validator=TAG).to_json())
-    assert fields.keys() == {"size", "digest", "media_type", "validator", "last_modified", "ranged", "seen_at"}
-
-
 @pytest.mark.parametrize(
     "fields",
     [

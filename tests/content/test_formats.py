@@ -1,4 +1,4 @@
-"""Content keys, names and resolutions. The literals are those of releases: see docs/development/design.md, Formats."""
+"""Content keys, names and resolutions. A changed literal needs a migration: see docs/development/design.md, Formats."""
 
 import json
 
@@ -123,7 +123,6 @@ def test_name_of_each_constructor() -> None:
         "of_uncacheable": Name.of_uncacheable(Name("url"), "fingerprint"),
         "of_any_variant": Name.of_any_variant(Name("url")),
         "of_alike": Name.of_alike(Name("url"), "fingerprint"),
-        "of_headers": Name.of_headers(Name("url")),
     }
     assert names.keys() == constructors_of(Name)
     assert {constructor: name.identity for constructor, name in names.items()} == {
@@ -142,7 +141,6 @@ def test_name_of_each_constructor() -> None:
         "of_uncacheable": "5efee7e399ccc266f2c58722c3f8afbd8c4d1b3f718ee7ac84ca1790c2a9bb71",
         "of_any_variant": "6583c7650a93a9c8fae05d2f21eb92abfd90953f321fbb9a0f0b9719b28d2e19",
         "of_alike": "e28092993307d4d04faad83fce5c5426ae7d8e57ee86b35fa184848e79108217",
-        "of_headers": "0a480168bf2ee0864bfec1af70e479e5f313b7b85f2d091e2b84f84f0d7eb2fe",
     }
 
 
@@ -152,14 +150,15 @@ def test_text_of_a_credential() -> None:
     assert credential_of(None, (("b", "1"),)) == "\nb: 1"
 
 
-def test_headers_of_a_file_add_no_field_unless_requested() -> None:
-    plain = Resolution(5, validator=ETAG)
+def test_headers_that_may_be_for_one_client_are_not_stored() -> None:
     found = Resolution(5, validator=ETAG, headers=(("vary", "accept"), ("x-user", "a")))
-    assert found.to_json() == plain.to_json()
-    assert json.loads(found.to_json(with_headers=True))["headers"] == [["vary", "accept"], ["x-user", "a"]]
-    record = Resolution(5, media_type='[["vary", "accept"]]', validator=ETAG)
-    assert found.headers_record == record
-    assert plain.with_headers_of(record).headers == (("vary", "accept"),)
+    assert json.loads(found.to_json())["headers"] == [["vary", "accept"], ["x-user", "a"]]
+    assert json.loads(found.lasting.to_json())["headers"] == [["vary", "accept"]]
+
+
+def test_commit_is_the_validator_of_a_branch() -> None:
+    assert Resolution.of_commit("c0ffee") == Resolution(None, validator=Validator("c0ffee", None, None))
+    assert [Resolution.of_commit("c0ffee").commit, Resolution(5, validator=ETAG).commit] == ["c0ffee", None]
 
 
 def test_private_name_at_a_hub() -> None:
@@ -179,7 +178,10 @@ def test_private_name_at_a_hub() -> None:
                 "validator": None,
                 "last_modified": None,
                 "ranged": True,
+                "encoding": None,
                 "seen_at": 1700000000.5,
+                "headers": [],
+                "freshness": None,
             },
             id="tag",
         ),
@@ -194,6 +196,8 @@ def test_private_name_at_a_hub() -> None:
                 "ranged": False,
                 "encoding": "gzip",
                 "seen_at": 0.0,
+                "headers": [],
+                "freshness": None,
             },
             id="file",
         ),

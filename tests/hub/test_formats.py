@@ -1,6 +1,6 @@
 """How nodes store and exchange what a hub has said.
 
-The literals are those of releases: see docs/development/design.md, Formats.
+A changed literal needs a migration: see docs/development/design.md, Formats.
 """
 
 from unittest.mock import AsyncMock, Mock
@@ -27,14 +27,14 @@ def test_media_types() -> None:
 
 async def test_names_that_a_node_looks_up() -> None:
     last_known = AsyncMock(return_value=None)
-    memory = MetadataCache(Mock(url=HUB), Mock(resolver=Mock(last_known=last_known)), Mock(), ttl_seconds=1)
+    resolver = Mock(last_known=last_known, remembered=Mock(return_value=None))
+    memory = MetadataCache(Mock(url=HUB), Mock(resolver=resolver), Mock(), ttl_seconds=1)
     await memory.last_commit(FILE, is_private=False)
     await memory.last_listing(FILE.at("c" * 40), is_private=False)
     await memory.last_response(FILE.at("c" * 40), is_private=True)
-    steps = ("commit", "commit as spelled", "branches", "listing", "response")
+    steps = ("commit", "branches", "listing", "response")
     assert dict(zip(steps, (call.args[0].identity for call in last_known.call_args_list), strict=True)) == {
         "commit": "893a38893708ae242a7287e6fc0227d4a52482881fc2c5eb59a999075d6bc731",
-        "commit as spelled": "8e7354867804bcf97e09329cacf52180c46b44bcf3e9aa04adab257214a47b30",
         "branches": "fb52fefa135c41b4051be23a2350350229321421bae1158a909c71ebc8ca6f92",
         "listing": "c1073f5ef17ef660fe24c19d313a913706446384bbb6f3671dc8fe0874a98dad",
         "response": "4356e4ff1a82cab22d040eea066b624c385402bc7d2e2141fa2b65f22772915f",

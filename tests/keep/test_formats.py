@@ -221,6 +221,8 @@ STORED_KEPT_COPY = {
     "is_deleted": True,
     "subject": "subject",
     "names": {"name": '{"size": 10}'},
+    "was_named": False,
+    "records": {},
 }
 
 
@@ -238,17 +240,7 @@ def test_kept_json_is_read(tmp_path: Path) -> None:
     assert kept_copies["goal"].resolutions == {Name("name"): Resolution(10)}
 
 
-@pytest.mark.parametrize(
-    ("last_fields", "is_deleted"), [("", False), (',"is_deleted":true', True)], ids=["0.3.0", "0.4.0"]
-)
-def test_older_kept_json_is_read(tmp_path: Path, last_fields: str, is_deleted: bool) -> None:
-    fields = '"version":"c","seen_at":5.0,"parts":{"url:1":10},"keys":["url:1"],"is_private":false'
-    write_whole(tmp_path / "v2/kept.json", '{"goal":{' + fields + last_fields + "}}")
-    expected = KeptCopy("c", 5.0, {"url:1": 10}, ("url:1",), is_deleted=is_deleted, subject=None, names={})
-    assert stored_kept_copies(Layout(tmp_path)) == {"goal": expected}
-
-
-def test_later_fields_of_a_kept_copy() -> None:
+def test_records_of_a_kept_copy() -> None:
     kept_copy = replace(
         KEPT_COPY,
         was_named=True,

@@ -104,10 +104,12 @@ def test_record_of_a_shared_layer_has_the_grants_of_the_current_copies(tmp_path:
     assert held.record("layer") == granted("d")
 
 
-def test_grants_of_a_kept_copy_are_also_where_earlier_releases_read_them(tmp_path: Path) -> None:
+def test_grants_outlast_their_kept_copy(tmp_path: Path) -> None:
     cache = ChunkCache(tmp_path, quota=1 << 20, chunk_size=4096, threads=Mock())
     key, granted = ContentKey("url:1"), AccessRecord(grants={"alice": 1})
     kept_copies = KeptCopies(cache, {"goal": KeptCopy("url:1", 0.0, {"url:1": 1})})
     kept_copies.follow_records(LocalRecords(cache, dict, Mock()).take_over)
     kept_copies.set_records("goal", {record_id(key): granted})
+    assert not list(cache.layout.access_records()), "they are written once"
+    kept_copies.give_up({"goal"})
     assert LocalRecords(cache, dict, Mock()).get(key) == granted

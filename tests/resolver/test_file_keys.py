@@ -1,8 +1,7 @@
-"""The keys of files whose paths name a digest, also of those that releases up to 0.4.0 have cached."""
+"""The keys of files whose paths name a digest."""
 
 import errno
-from collections.abc import AsyncIterator, Sequence
-from dataclasses import dataclass, field
+from collections.abc import AsyncIterator
 from pathlib import Path
 
 import pytest
@@ -20,28 +19,12 @@ from app.resolver.file_keys import COPIES_MAX, FileKeys
 from app.resolver.fingerprints import Fingerprints
 from app.resolver.resolver import Resolver
 from tests.content.core import running_core
+from tests.resolver.other_nodes import OtherNodes
 
 DIGEST = Digest.of(b"layer")
 PLACE = f"https://store.example/blobs/{DIGEST}"
 HASH = Validator(f'"{"5e" * 16}"', None, None)
 VERSION = Resolution(5, validator=HASH)
-
-
-@dataclass
-class OtherNodes:
-    """A `MetadataSource`."""
-
-    keys: set[ContentKey] = field(default_factory=set)
-    names: dict[Name, Resolution] = field(default_factory=dict)
-
-    async def find(self, keys: Sequence[ContentKey]) -> Stat | None:
-        return Stat(5, None) if self.keys.intersection(keys) else None
-
-    async def resolve(self, name: Name) -> Resolution | None:
-        return self.names.get(name)
-
-    async def resolutions(self, name: Name) -> list[Resolution]:
-        return [self.names[name]] if name in self.names else []
 
 
 @pytest.fixture
@@ -93,26 +76,10 @@ async def test_unknown_queries_share_one_version(keys: FileKeys, place: str, sec
     assert (await keys.key_of(FileAtUrl(f"{place}?hmac=2", requester=Requester.NODE), second) == first) is is_shared
 
 
-async def test_known_signature_has_the_key_of_older_nodes(keys: FileKeys) -> None:
+async def test_known_signature_does_not_change_the_key(keys: FileKeys) -> None:
     assert await keys.key_of(
         FileAtUrl(f"{PLACE}?X-Amz-Signature=1", requester=Requester.NODE), VERSION
     ) == ContentKey.of_url(PLACE, HASH)
-
-
-async def test_file_that_an_older_node_has_under_its_query_keeps_that_key(keys: FileKeys, others: OtherNodes) -> None:
-    url = f"{PLACE}?download=1"
-    others.keys.add(ContentKey.of_url(url, HASH))
-    assert await keys.key_of(FileAtUrl(url, requester=Requester.NODE), VERSION) in others.keys
-
-
-async def test_blob_that_an_older_node_has_as_a_file_is_found(keys: FileKeys, others: OtherNodes) -> None:
-    url = f"https://registry.example/v2/app/blobs/{DIGEST}"
-    others.names[Name.of_url(url)] = VERSION
-    assert not await keys.was_cached_as_file(FileAtUrl(url, DIGEST, requester=Requester.NODE), DIGEST), (
-        "only its name is left"
-    )
-    others.keys.add(ContentKey.of_url(url, HASH))
-    assert await keys.was_cached_as_file(FileAtUrl(url, DIGEST, requester=Requester.NODE), DIGEST)
 
 
 async def test_copies_with_ever_new_digests_come_to_an_end(keys: FileKeys) -> None:

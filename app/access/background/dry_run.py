@@ -173,7 +173,7 @@ class DryRun(ReadOnlySource):
         if report.content.is_public:
             return report.content.only(PUBLIC, pod_with(principal_in(scope)))
         confirmation = report.confirmation(scope) if request.digest_version else AccessRecord()
-        implied = report.scope.credentials if confirmation.grants or report.is_in_repository else []
+        implied = report.scope.credentials if confirmation.grants else []
         unrestricted = [unrestricted_in(scope)] if report.is_unrestricted_in(scope) else []
         users = report.scope.only(*implied).users | report.content.users
         grants = dict.fromkeys(implied, confirmation.grants.get(confirmed_in(scope))) | dict.fromkeys(unrestricted)

@@ -5,7 +5,6 @@ for repositories in which access was recorded for it before.
 """
 
 import asyncio
-from collections.abc import Iterable
 from contextlib import suppress
 from dataclasses import replace
 
@@ -14,8 +13,6 @@ from app.access.checks.requests import Requests, in_repository
 from app.access.repositories import scope_of
 from app.access.request import AccessRequest, ContentVersion
 from app.access.rules.decision import ANONYMOUS
-from app.content.digest import Digest
-from app.content.key import ContentKey
 from app.content.location import ManifestInRegistry
 from app.content.source import ManifestStat
 from app.errors import PeerdError
@@ -94,13 +91,6 @@ class NodeLogin:
             return True
         await self._context.upstream.note_login_needed(image)
         return False
-
-    def record_earlier_download(self, image: ManifestInRegistry, parts: Iterable[Digest]) -> None:
-        """Record that this node may read a kept image, if peerd 0.4.0 or older has downloaded the image from upstream.
-
-        Those releases recorded no grant for the node itself. `parts` are the image's blobs and manifests.
-        """
-        self._cluster_records.claim_own_download(list(map(ContentKey.of_digest, parts)), scope_of(image))
 
     async def follow_passwords(self, interval_seconds: float) -> None:
         """Periodically hash and remember this node's password for each repository on the keep list, until cancelled.

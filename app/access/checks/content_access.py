@@ -26,6 +26,7 @@ from app.content.requester import Requester
 from app.content.source import RequestCollapser
 from app.content.url_digest import digest_in_url, is_at_registry
 from app.errors import ContentUnknown, PeerdError, SourceLied, UpstreamDenied, UpstreamError, UpstreamRejected
+from app.migrations import former_keys
 from app.observability.content_labels import Labels
 from app.observability.formats import Label
 from app.resolver.blobs import BlobFinder, Found
@@ -205,7 +206,10 @@ class ContentAccess:
         """Return whether to treat a URL as a file whose version upstream must report, and not as a fixed blob."""
         if location.digest is None or not self._policy.accepts_any_host:
             return True
-        return await self._blob_finder.keys.was_cached_as_file(location, location.digest)
+        request, _ = self.requests.blob(location)
+        asked = replace(location, is_kept=request.scope in self.authorizer.kept.scopes())
+        finder = self._blob_finder
+        return await former_keys.is_cached_as_file(finder.keys, finder.resolver, asked, location.digest)
 
     async def find_manifest(
         self, location: ManifestInRegistry, staleness: Staleness = Staleness.IN_OUTAGE

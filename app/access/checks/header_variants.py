@@ -34,7 +34,6 @@ from app.content.keyed_hash import KeyedHash
 from app.content.location import FileAtUrl
 from app.content.login_pages import is_html
 from app.content.names import Name, Resolution
-from app.content.validator import Validator
 from app.errors import ContentUnknown, PeerdError, UpstreamDenied, UpstreamRejected
 from app.resolver.blobs import BlobFinder
 from app.resolver.file_versions import by_cache_control
@@ -54,8 +53,6 @@ FAILED_MAX = 4096
 Both caches are for requests that were sent without the client's headers. The limit bounds the memory that clients can
 use up by requesting many URLs.
 """
-
-_MARKER = Resolution(0, validator=Validator('"uncacheable"', None, None))
 
 StoredPlain = Callable[[], Awaitable[Resolution | None]]
 
@@ -125,8 +122,9 @@ class Variants:
             if location.headers:
                 await self._resolver.store(any_variant, replace(version, headers=()))
         elif _may_be_personal(location, version):
+            marker = Resolution(size=None, seen_at=version.seen_at)  # It names no version.
             for name in (await self._name_of_marker(location, is_accepted=True), any_variant):
-                await self._resolver.store(name, replace(_MARKER, seen_at=version.seen_at))
+                await self._resolver.store(name, marker)
 
     async def last_known(self, location: FileAtUrl, *, is_here: Usable) -> Resolution | None:
         """Return the version of a file that a request would get in an outage, or None if there is none.
@@ -142,7 +140,6 @@ class Variants:
             return own
         if (common := await self._resolver.last_known(name, is_here=is_here)) is None:
             return None
-        common = await self._resolver.with_headers(name, common)
         # Every authorized credential may read a kept file, including one for which upstream sends another file. So
         # return nothing if the file depends on `Authorization`.
         return None if location.is_kept and location.authorization and _varies_by_login(common) else common
@@ -205,7 +202,6 @@ class Variants:
         name = await self._name_of(location, is_accepted=False)
         if (own := await self._resolver.last_known(name)) is None:
             return None
-        own = await self._resolver.with_headers(name, own)
         return own if location.headers or not location.is_kept or _varies_by_login(own) else None
 
     async def _name_of(self, location: FileAtUrl, *, is_accepted: bool) -> Name:

@@ -15,7 +15,6 @@ from functools import reduce
 from typing import Any, Protocol
 
 from app.access.formats import (
-    GRANTS_MAX,
     PUBLIC,
     AccessRecord,
     AccessReport,
@@ -391,8 +390,6 @@ class ClusterRecords:
             user = _user_of(identity, scope)
             if report.confirmation(scope).grants or any(map(report.content.grants_to, principals.for_grants)):
                 self._grant_to_credential(request, key, principals, verdict.size, user)
-            else:  # Record only the scope. A peer up to 0.7.0 may have taken the content from a forged manifest.
-                self._grant(scope, scope, principals.current, None, user=user)
             if report.scope.wants_password:  # Some clients send a password only after a `Basic` challenge.
                 self._records.put(scope, self.record(scope) | AccessRecord(wants_password=True))
 
@@ -501,8 +498,7 @@ class ClusterRecords:
     async def learn_confirmation(self, key: ContentKey, scope: Name, host: str) -> bool:
         """Return whether some node knows that a blob or manifest is public, or is in the repository.
 
-        If so, record that on this node too. `AccessReport.is_in_repository` deliberately does not count here, because
-        peerd 0.7.0 and older set it for every digest that a manifest lists, and a manifest can list any digest.
+        If so, record that on this node too.
         """
         if self.has_confirmation(key, scope):
             return True
@@ -532,19 +528,6 @@ class ClusterRecords:
                     principal, size, user=theirs.users.get(principal), protected=self._lasting(scope)
                 )
         self._records.put(key, record)
-
-    def claim_own_download(self, keys: Collection[ContentKey], scope: Name) -> None:
-        """Give this node a grant for a kept image that an old release of peerd downloaded from upstream.
-
-        Such releases recorded no grant for the node itself. `keys` are the image's blobs and manifests.
-
-        An image that was copied from peers gets no grant. So at least one private blob or manifest must have a record
-        with grants but without `copied_in`. A full record does not count, because it may have dropped `copied_in`.
-        """
-        private = {key: record for key in keys if not (record := self.record(key)).is_public}
-        if any(0 < len(one.grants) < GRANTS_MAX and not one.is_copied_in(scope) for one in private.values()):
-            for key in private:
-                self._grant(key, scope, [node_in(scope)], None, AccessRecord(is_private=True))
 
     # The node's own credential
 

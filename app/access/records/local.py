@@ -15,11 +15,9 @@ from cachetools import LRUCache
 
 from app.access.formats import (
     ACCEPTED_FOLDER,
-    BEFORE_RECORDS,
     OTHERS_FOLDER,
     AccessRecord,
     AccessReport,
-    LineKind,
     anonymous_denial_mark,
     confirmed_in,
     grant_keys,
@@ -84,9 +82,7 @@ class LocalRecords:
         self._kept = kept
         self._cache = cache
         self._images = images
-        self._table = DocumentTable(
-            cache.layout.access_records(), cache.layout.access_record, _stored_kind, cache.usage
-        )
+        self._table = DocumentTable(cache.layout.access_records(), cache.layout.access_record, _stored_kind, cache)
         self._limit = min(limit, table_blocks(cache.quota))
         self._next_trim = dict.fromkeys(DocumentKind, self._limit)
         self._latest: LRUCache[str, AccessRecord] = LRUCache(IN_MEMORY_MAX)
@@ -95,7 +91,6 @@ class LocalRecords:
         self.lists = AccessListFiles(cache.layout.access_lists)
         self._changes = 0
         self._scope_changes = 0
-        self._mark_older_files()
 
     @property
     def revision(self) -> int:
@@ -109,18 +104,6 @@ class LocalRecords:
         Of all that this node stores, only these can end the access to a kept copy, which has its own grants.
         """
         return self._scope_changes + self.denials.changes + self.lists.changes
-
-    def _mark_older_files(self) -> None:
-        """Migrate a cache from before 0.2.0, which has no records, by marking its files as `BEFORE_RECORDS`.
-
-        Cached images get no such mark, because knowing a digest does not prove access.
-        """
-        layout = self._cache.layout
-        if layout.is_before_0_2():
-            for meta in (entry.meta for entry in self._cache if entry.meta.digest is None):
-                self.put(meta.key, AccessRecord(grants={BEFORE_RECORDS: None}))
-            with suppress(OSError):
-                layout.records.mkdir(exist_ok=True)
 
     def get(self, about: ContentKey | Name) -> AccessRecord:
         """Return the record of some content or of a scope, or an empty record if there is none.
@@ -198,8 +181,7 @@ class LocalRecords:
     def take_over(self, records: Mapping[str, AccessRecord]) -> None:
         """Merge the records of a kept copy, given by `record_id`, into this node's own records.
 
-        The grants then still apply when the copy is no longer kept, and after a rollback to 0.6.0, which does not read
-        the records of kept copies.
+        The grants then still apply when the copy is no longer kept.
         """
         for identity, record in records.items():
             self.put(Name(identity), self._stored(identity) | record)
@@ -260,24 +242,18 @@ class LocalRecords:
         is_proved = is_from_host and record.grants_to(confirmed_in(scope))
         are_unrestricted = {self.is_unrestricted(one, scope) for one in own if one.is_imported or is_proved}
 
-        # Nodes before 0.4.0 treat a cached copy as unrestricted unless it is reported as private.
-        is_unknown = (is_from_host and not record.grants) or not all(
-            self.is_unrestricted(one, name) for name, one in containing
-        )
-        access = self.lists.get(scope)
-        keeps = self._kept.keeps(key, scope)
-        if keeps and not record.is_public:  # Nodes up to 0.5.0 look for their password in this record.
-            record |= AccessRecord(grants=dict.fromkeys(access.principals(LineKind.REPLICA)))
-        denied = access.denied()
+        denied = self.lists.get(scope).denied()
         report = AccessReport(
-            content=record.for_others(self.denials).without(denied) | AccessRecord(is_private=is_unknown),
+            content=record.for_others(self.denials).without(denied),
             scope=of_scope.for_others(self.denials).without(denied),
             is_from_host=is_from_host,
             is_in_scope=True in are_unrestricted,
             is_in_closed_image=False in are_unrestricted,
             is_kept=(entry := self._cache.get(key)) is not None and self._cache.is_kept(entry),
         )
-        if keeps or (scope in self._kept.scopes() and report.is_part_of(scope, is_trusted=False)):
+        if self._kept.keeps(key, scope) or (
+            scope in self._kept.scopes() and report.is_part_of(scope, is_trusted=False)
+        ):
             return report.model_copy(update={"is_in_kept_scope": True})
         return report
 

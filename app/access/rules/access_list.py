@@ -65,7 +65,7 @@ class AccessList:
 
     @classmethod
     def parse(cls, texts: Iterable[str]) -> "AccessList":
-        """Parse the entries of an access list. Invalid entries, and kinds that later releases add, are skipped."""
+        """Parse the entries of an access list. Invalid entries are skipped."""
         return _latest(filter(None, map(parse_line, texts)))
 
     def texts(self) -> list[str]:

@@ -257,7 +257,8 @@ def _for_anybody(known: Knowledge) -> Verdict:
             return Allowed(report.content.size_for(principal))
         if known.visibility is Visibility.PUBLIC:
             return Allowed()
-    if known.visibility is Visibility.UNKNOWN and report.is_unrestricted_in(known.scope) and not known.needs_grant:
+    may_be_imported = known.key.names_digest and known.visibility is Visibility.UNKNOWN
+    if may_be_imported and report.is_unrestricted_in(known.scope) and not known.needs_grant:
         return Allowed(needs_outage=True)
     if known.is_unrestricted_by_policy:
         return Allowed(needs_outage=True, is_by_policy=True)
@@ -274,7 +275,7 @@ def _for_credential(known: Knowledge, client: Principals) -> Verdict:
         return Denied.CREDENTIAL
     report = known.report
     confirmed = report.confirmation(known.scope).grants if known.is_by_digest else {}
-    is_in_scope = bool(confirmed) or report.is_in_repository or report.is_in_kept_scope
+    is_in_scope = bool(confirmed) or report.is_in_kept_scope
     for principal in filterfalse(known.access_list.denies, client.for_grants):
         if report.content.grants_to(principal):
             return Allowed(report.content.size_for(principal))

@@ -183,7 +183,7 @@ class KeptList:
             of_other_platforms = self.replicas(goal, kept_copy.version) - self.replicas(goal, kept_copy.content)
             return bool(self.replicas(goal) - of_other_platforms)
 
-        related = (goal for goal in self.listed() if kept_copy.subject in (None, goal.subject))
+        related = (goal for goal in self.listed() if goal.subject == kept_copy.subject)
         return [goal for goal in related if self._edits.may_replace(goal_id, goal.id) and not has_copy(goal)]
 
     def replaced_bytes(self) -> dict[str, int]:

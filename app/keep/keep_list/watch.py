@@ -6,6 +6,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from pathlib import Path
 
+from app.keep.goal import Goal
 from app.keep.keep_list.entries import parse_list
 from app.keep.keep_list.kept_list import KeptList
 from app.settings.loading import KEEP_KEY
@@ -25,6 +26,15 @@ the last pause, only a failed request is repeated, every LABEL_RETRY_SECONDS.
 """
 
 LABEL_RETRY_SECONDS = 30.0
+
+
+def read_goals(path: Path | None) -> list[Goal]:
+    """Read the list file once, and return the goals of its valid entries. An unusable file has none. Blocks."""
+    try:
+        entries, _ = parse_list(path.read_bytes() if path else b"")
+    except (OSError, ValueError):
+        return []
+    return [entry.goal for entry in entries]
 
 
 async def follow_file(kept: KeptList, path: Path) -> None:

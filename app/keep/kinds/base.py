@@ -161,11 +161,6 @@ class KeptContent(ABC):
 
     # Checking the copy
 
-    def upgrade(self, kept_copy: KeptCopy) -> None:
-        """Add to a kept copy the fields that peerd 0.4.0 and older did not store."""
-        names = self.own_names(SeenVersion(kept_copy.version, kept_copy.seen_at))
-        self._kept_copies.describe(self.goal.id, self.goal.subject, stored_names(names))
-
     async def has_left_out(self, kept_copy: KeptCopy) -> bool:
         """Return whether a copy lacks optional content, such as a foreign layer, that a new download could get now."""
         return False

@@ -190,14 +190,6 @@ class KeptImage(KeptContent):
 
     # Checking the copy
 
-    def upgrade(self, kept_copy: KeptCopy) -> None:
-        """Update a kept copy that peerd 0.4.0 or older has saved: add the missing fields and an access record.
-
-        Those releases recorded access only for the node's password. The new record grants access to the node itself.
-        """
-        self._login.record_earlier_download(self._image.location, map(Digest.parse, kept_copy.parts))
-        super().upgrade(kept_copy)
-
     async def has_left_out(self, kept_copy: KeptCopy) -> bool:
         """Return whether a foreign layer that was unavailable during the download can be fetched now."""
         return await self._finds_more(kept_copy, self._job(self._at(kept_copy.version), Via.COPY))

@@ -94,7 +94,6 @@ class PowerLoss(RuleBasedStateMachine):
         threads = await self.stack.enter_async_context(Threads())
         open_cache = ChunkCache(self.disk.root, quota=QUOTA, chunk_size=CHUNK, threads=threads, clock=self.clock).open()
         self.cache = await self.stack.enter_async_context(open_cache)
-        self.cache.layout.records.mkdir(exist_ok=True)  # Otherwise a restart finds a cache of peerd 0.1.x.
         self.names = NameTable(self.cache)
 
     def _entries(self, text: str) -> list[Entry]:

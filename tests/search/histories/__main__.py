@@ -41,7 +41,7 @@ def parsed_arguments() -> argparse.Namespace:
     parser.add_argument("--with", dest="words", action="append", default=[], help="only histories with this word")
     parser.add_argument("--jobs", type=int, default=len(os.sched_getaffinity(0)))
     parser.add_argument("--violations", type=int, default=1, help="stop after this many")
-    parser.add_argument("--fault", choices=FAULTS, help="put this fault of an earlier release back")
+    parser.add_argument("--fault", choices=FAULTS, help="put this fault into the product")
     parser.add_argument("--each-fault", action="store_true", help="put each back in turn, and expect a violation")
     parser.add_argument("--each-combination", action="store_true", help="require all combinations, as long runs do")
     parser.add_argument("--no-shrinking", action="store_true", help="print a history with all its steps")

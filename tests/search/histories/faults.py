@@ -1,4 +1,4 @@
-"""Faults, most of which earlier releases had. Putting one back shows whether the histories would find it."""
+"""Known faults. Putting one into the product shows whether the histories would find it."""
 
 import importlib.machinery
 from dataclasses import dataclass

@@ -1,0 +1,72 @@
+"""Reads and changes the small files of a cache for the steps of a migration, also if the disk refuses that."""
+
+import json
+import os
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Any
+
+from app.cache.layout import read_whole, write_whole
+
+Document = dict[str, Any]
+
+
+class Documents:
+    """The JSON documents of one cache folder. No method raises OSError.
+
+    Attributes:
+        unsaved: the new text of each document that could not be written, by path.
+        obstacle: the first reason why the migration is unfinished, or None.
+    """
+
+    def __init__(self) -> None:
+        self.unsaved: dict[Path, str] = {}
+        self.obstacle: str | None = None
+
+    def read(self, path: Path) -> Document:
+        """Return a document as the earlier steps have left it. It is empty if the file is missing or damaged."""
+        with self.attempt():
+            try:
+                document: Document = json.loads(self.unsaved.get(path) or read_whole(path))
+            except (FileNotFoundError, ValueError):
+                return {}
+            return document
+        return {}
+
+    def replace(self, path: Path, document: Document) -> bool:
+        """Replace a document atomically, and return whether the disk has accepted it.
+
+        The file keeps its date, because a full table deletes its oldest documents first.
+        """
+        self.unsaved[path] = json.dumps(document, separators=(",", ":"))
+        with self.attempt():
+            before = path.stat()
+            write_whole(path, self.unsaved[path])
+            del self.unsaved[path]
+            os.utime(path, ns=(before.st_atime_ns, before.st_mtime_ns))
+        return path not in self.unsaved
+
+    def delete(self, path: Path) -> None:
+        """Delete a document."""
+        with self.attempt():
+            path.unlink(missing_ok=True)
+
+    def create_empty(self, path: Path) -> None:
+        """Create an empty file, unless the file exists."""
+        with self.attempt():
+            if not path.exists():
+                path.parent.mkdir(exist_ok=True)
+                path.touch()
+
+    def postpone(self, obstacle: str) -> None:
+        """Record that the next start must run the steps again."""
+        self.obstacle = self.obstacle or obstacle
+
+    @contextmanager
+    def attempt(self) -> Iterator[None]:
+        """End the block at an OSError, and postpone the rest of the block to the next start."""
+        try:
+            yield
+        except OSError as error:
+            self.postpone(str(error))

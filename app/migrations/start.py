@@ -1,0 +1,66 @@
+"""Checks the format of a cache folder, and runs the steps that bring it to today's format."""
+
+import logging
+from pathlib import Path
+
+from app.cache.layout import Layout
+from app.cache.ownership import CacheRefused, owned
+from app.migrations import age_marks, file_headers, first_format, kept_copies
+from app.migrations.documents import Documents
+from app.migrations.kept_copies import ReadGoals
+
+log = logging.getLogger(__name__)
+
+FORMAT = 3
+"""The format that this version writes. Raise it with each new step."""
+
+_PREFIX = "format-"
+
+
+def refuse_newer_format(layout: Layout) -> None:
+    """Raise CacheRefused if a later version of peerd has migrated this folder."""
+    numbers = (path.name.removeprefix(_PREFIX) for path in layout.root.glob(f"{_PREFIX}*"))
+    found = max((int(number) for number in numbers if number.isdecimal()), default=FORMAT)
+    if found > FORMAT:
+        raise CacheRefused(
+            f"the cache in {layout.root} has format {found}, but this version of peerd reads only formats up to "
+            f"{FORMAT}, and has changed nothing; run the newer version again, or move the folder's files away to start "
+            "with an empty cache, without its kept content"
+        )
+
+
+def migrate(layout: Layout, read_goals: ReadGoals) -> dict[Path, str]:
+    """Bring a cache folder to today's format, or create it. Blocks.
+
+    Returns the text of each document that the disk has refused, by path. The caller must read these texts instead of
+    the files.
+
+    Raises CacheRefused if the folder has a newer format, cannot be created, or belongs to another process.
+    """
+    refuse_newer_format(layout)
+    documents = Documents()
+    with owned(layout):
+        # The number comes first, so that no earlier version starts on a half-migrated folder.
+        documents.create_empty(layout.root / f"{_PREFIX}{FORMAT}")
+        age_marks.prevent(layout, documents)
+        finished = _mark_of_finished_run(layout)
+        if not finished.exists():
+            first_format.delete(layout)
+            file_headers.join_in_names(layout, documents)
+            file_headers.join_in_kept_copies(layout, documents)
+            kept_copies.complete(layout, documents, read_goals)
+            age_marks.delete(layout, documents)
+            if documents.obstacle is None:
+                documents.create_empty(finished)
+    if documents.obstacle is not None:
+        log.warning("the cache is usable, but its migration continues at the next start: %s", documents.obstacle)
+    return documents.unsaved
+
+
+def _mark_of_finished_run(layout: Layout) -> Path:
+    """Return the path of the empty file which says that all steps have finished, and need not run again.
+
+    The number cannot say that, because 0.8.0 leaves it in place while it writes its own format after a rollback. But at
+    each start, 0.8.0 deletes the files `v2/.*.json.*` as leftovers of interrupted writes. This file is one of them.
+    """
+    return layout.root / f"v2/.migrated.json.{FORMAT}"
