@@ -73,14 +73,12 @@ RELEASES = {
         Release("0.5.0", "1320a9e09f86b56a968e1524395b23c2bd8f72a2"),
         Release("0.6.0", "5a40d01bb7ed740fa1e54d4b9decaaf765b396bf"),
         Release("0.7.0", "e7e1691dc22a5837912ac5c9775870a5e60eefd8"),
+        Release("0.8.0", "b80e030cadc16f7466b40ae6f0b3005b0f77d553"),
     )
 }
 """The oldest first. docs/development/releasing.md says when to add one."""
 
-
-def since(version: str) -> list[Release]:
-    """The release with this version, and all later ones."""
-    return list(RELEASES.values())[list(RELEASES).index(version) :]
+LAST_RELEASE = list(RELEASES.values())[-1]
 
 
 def program_of(name: str) -> Path:
