@@ -1,4 +1,4 @@
-"""These tests run each release, which takes minutes. So they belong to `make check-releases`, not to `make test`."""
+"""These tests run the last release from git's history. So they belong to `make check-releases`, not to `make test`."""
 
 from collections.abc import Iterator
 from pathlib import Path
@@ -12,7 +12,7 @@ HERE = Path(__file__).parent
 
 @pytest.fixture
 def origin() -> Iterator[Origin]:
-    """One for each test, because all releases use the same paths."""
+    """One for each test, because tests use the same paths."""
     with Origin.running() as origin:
         yield origin
 

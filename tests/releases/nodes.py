@@ -44,10 +44,7 @@ class UpgradableNode(Node):
 def running_releases(
     folder: Path, releases: Sequence[Release | None], *options: str, each: Sequence[Sequence[str]] = ()
 ) -> Iterator[list[UpgradableNode]]:
-    """Run a node of each release within this block, as one cluster with mutual TLS. `each` has options of single nodes.
-
-    Unlike `running_nodes`, this passes only options that the first release has.
-    """
+    """Run a node of each release within this block, as a cluster with mutual TLS. `each` has their own options."""
     hosts = {f"node-{number}": f"127.0.0.{number}" for number in range(1, len(releases) + 1)}
     gossip_ports = {name: free_port(host) for name, host in hosts.items()}
     # With a certificate, a single node would wait for peers before it keeps anything.
@@ -72,23 +69,12 @@ def wait_until_joined(nodes: Sequence[Node]) -> None:
         node.program.wait_until(partial(node.sees_alive, len(nodes)), f"seeing {len(nodes)} members alive")
 
 
-def wait_until_shared(nodes: Sequence[Node]) -> None:
-    """Wait until all nodes count the same keys for each. Before 0.3.0, nodes report no version of their filter."""
-
-    def is_shared() -> bool:
-        first, *others = ({name: member["keys"] for name, member in node.members().items()} for node in nodes)
-        return all(view == first for view in others)
-
-    nodes[0].program.wait_until(is_shared, "informed of all nodes' keys")
-
-
 def _start(
     folder: Path, name: str, host: str, gossip_port: int, release: Release | None, options: Sequence[str]
 ) -> UpgradableNode:
     http_port, peer_port = free_port(host), free_port(host)
     command = install(folder / f"peerd-{name}", release)
     words = [
-        *("env", "PEERD_CACHE_MIN_FREE=0", f"PEERD_HUB={NO_HUB[1]}"),  # Older versions ignore unknown variables.
         command,
         "serve",
         *("--node-name", name),
@@ -100,6 +86,8 @@ def _start(
         *("--drain-timeout", "2s"),
         *("--log-format", "text"),
         *("--upstream-allow", "127.0.0.1:*"),
+        *("--cache-min-free", "0"),
+        *(() if "--hub" in options else NO_HUB),
         *NO_CONTAINERD,
         *options,
     ]

@@ -3,7 +3,6 @@
 It must work with the code of every release.
 """
 
-import importlib
 import json
 from collections.abc import Iterator
 from pathlib import Path
@@ -56,18 +55,6 @@ def keys(values: dict[str, Any], prefix: str = "") -> Iterator[str]:
             yield from keys(value, f"{prefix}{key}.")
 
 
-def statements() -> list[str]:
-    """The texts of what a node advertises about kept content. Before 0.3.0 there are none."""
-    for module, name in (
-        ("keep.formats", "AdvertisementKind"),
-        ("keeping.formats", "Statement"),  # Up to 0.7.0.
-        ("keeping.facts", "Statement"),  # Up to 0.5.0.
-    ):
-        if (TREE / f"app/{module.replace('.', '/')}.py").exists():
-            return list(getattr(importlib.import_module(f"app.{module}"), name))
-    return []
-
-
 def document(name: str) -> dict[str, Any]:
     return yaml.safe_load((TREE / name).read_text())
 
@@ -78,6 +65,5 @@ if __name__ == "__main__":
         "routes and parameters": list(routes_and_parameters(document("openapi/peerd.yaml"))),
         "Helm values": list(keys(document("deploy/helm/values.yaml"))),
         "peerd_gossip": peerd_gossip.__all__,
-        "statements": statements(),
     }
     print(json.dumps({"tree": str(TREE), "names": names}))

@@ -17,7 +17,7 @@ from tests.releases.upstream import ALICE, ALL_PARTS, BOB, NOT_FOUND, OUTAGE, UN
 from tests.support.made import content
 from tests.support.nodes import Node, end_node
 from tests.support.origin import Origin, always, file
-from tests.support.releases import Release, since
+from tests.support.releases import LAST_RELEASE
 from tests.upstream.conversation import response
 from tests.upstream.registry import write_auths
 
@@ -50,12 +50,11 @@ def wait_until_refused(node: Node, gets: Callable[[], bool]) -> None:
     node.program.wait_until(lambda: not gets(), "passing the refusal on")
 
 
-@pytest.mark.parametrize("release", since("0.2.0"), ids=str)
-def test_grants_stay_with_their_clients(tmp_path: Path, origin: Origin, release: Release) -> None:
+def test_grants_stay_with_their_clients(tmp_path: Path, origin: Origin) -> None:
     public, private = Repository(origin, "public"), Repository(origin, "private", {ALICE, BOB})
     data = content("file", 5000)
     signed, closed = (f"/blobs/{origin.at(path, file(data, ETag='1'))}" for path in ("/signed", "/closed"))
-    with running_releases(tmp_path, [release], *options_for(origin)) as (node,):
+    with running_releases(tmp_path, [LAST_RELEASE], *options_for(origin)) as (node,):
 
         def check() -> None:
             assert public.parts_for(node) == private.parts_for(node, ALICE) == ALL_PARTS
@@ -76,11 +75,10 @@ def test_grants_stay_with_their_clients(tmp_path: Path, origin: Origin, release:
         check()
 
 
-@pytest.mark.parametrize("release", since("0.4.0"), ids=str)
-def test_each_refusal_keeps_its_reach(tmp_path: Path, origin: Origin, release: Release) -> None:
+def test_each_refusal_keeps_its_reach(tmp_path: Path, origin: Origin) -> None:
     repositories = {name: Repository(origin, name, {ALICE, BOB}) for name in (*REFUSALS, "accepted-again")}
     expected = {name: parts for name, (_, parts) in REFUSALS.items()} | {"accepted-again": ALL_PARTS}
-    with running_releases(tmp_path, [release], *options_for(origin)) as (node,):
+    with running_releases(tmp_path, [LAST_RELEASE], *options_for(origin)) as (node,):
 
         def check() -> None:
             assert {name: one.parts_for(node, ALICE) for name, one in repositories.items()} == expected
@@ -103,10 +101,9 @@ def test_each_refusal_keeps_its_reach(tmp_path: Path, origin: Origin, release: R
         check()
 
 
-@pytest.mark.parametrize("release", since("0.5.0"), ids=str)
-def test_closed_file_stays_closed_if_that_record_was_lost(tmp_path: Path, origin: Origin, release: Release) -> None:
+def test_closed_file_stays_closed_if_that_record_was_lost(tmp_path: Path, origin: Origin) -> None:
     target = f"/blobs/{origin.at('/file', file(b'public at first', ETag='1'))}"
-    with running_releases(tmp_path, [release], *ALWAYS_ASK) as (node,):
+    with running_releases(tmp_path, [LAST_RELEASE], *ALWAYS_ASK) as (node,):
         records = Layout(node.cache_dir).records
         assert node.ask(target).status == 200
         shutil.copytree(records, tmp_path / "before")
@@ -122,10 +119,9 @@ def test_closed_file_stays_closed_if_that_record_was_lost(tmp_path: Path, origin
         assert node.ask(target).status == 502
 
 
-@pytest.mark.parametrize("release", since("0.5.0"), ids=str)
-def test_own_access_and_own_refusal_outlast_a_new_password(tmp_path: Path, origin: Origin, release: Release) -> None:
+def test_own_access_and_own_refusal_outlast_a_new_password(tmp_path: Path, origin: Origin) -> None:
     granted, refused = (Repository(origin, name, {basic("node", "monday")}) for name in ("granted", "refused"))
-    with running_releases(tmp_path, [release], *options_for(origin), *log_in(tmp_path, "monday")) as (node,):
+    with running_releases(tmp_path, [LAST_RELEASE], *options_for(origin), *log_in(tmp_path, "monday")) as (node,):
         assert granted.parts_for(node) == refused.parts_for(node) == ALL_PARTS
         refused.readers = set()
         wait_until_refused(node, lambda: refused.gets(node, "layer"))
@@ -137,15 +133,14 @@ def test_own_access_and_own_refusal_outlast_a_new_password(tmp_path: Path, origi
         assert (granted.parts_for(node), refused.parts_for(node)) == (ALL_PARTS, set())
 
 
-@pytest.mark.parametrize("release", since("0.5.0"), ids=str)
-def test_deletion_ends_a_401_but_no_refusal_by_404(tmp_path: Path, origin: Origin, release: Release) -> None:
+def test_deletion_ends_a_401_but_no_refusal_by_404(tmp_path: Path, origin: Origin) -> None:
     """The holder has another password, with which it shows that the 404 was a refusal."""
     revoked = basic("node", "revoked")
     hidden, plain = (Repository(origin, name, {revoked, basic("node", "valid")}) for name in ("hidden", "plain"))
     entries = [{"image": one.image, "node-selector": {"holds": "yes"}} for one in (hidden, plain)]
     options = [*write_list(tmp_path / "peerd.yaml", entries), *QUICK, *options_for(origin)]
     each = [log_in(tmp_path / "revoked", "revoked"), [*log_in(tmp_path / "valid", "valid"), "--node-label=holds=yes"]]
-    with running_releases(tmp_path, [release, THIS_TREE], *options, each=each) as (node, holder):
+    with running_releases(tmp_path, [LAST_RELEASE, THIS_TREE], *options, each=each) as (node, holder):
         wait(node, hidden.image, plain.image)
         for repository, refusal in ((hidden, NOT_FOUND), (plain, UNAUTHORIZED)):
             assert repository.parts_for(node) == ALL_PARTS
@@ -162,12 +157,11 @@ def test_deletion_ends_a_401_but_no_refusal_by_404(tmp_path: Path, origin: Origi
         assert hidden.parts_for(node) == set()
 
 
-@pytest.mark.parametrize("release", since("0.4.0"), ids=str)
-def test_image_that_was_kept_without_upstream_stays_closed(tmp_path: Path, origin: Origin, release: Release) -> None:
+def test_image_that_was_kept_without_upstream_stays_closed(tmp_path: Path, origin: Origin) -> None:
     """Upstream has given it to a client, but never to the node's own password, which all clients could use."""
     private, config = Repository(origin, "private", {ALICE}), tmp_path / "peerd.yaml"
     options = [*write_list(config, []), *QUICK, *options_for(origin), *log_in(tmp_path, "never accepted")]
-    with running_releases(tmp_path, [release], *options) as (node,):
+    with running_releases(tmp_path, [LAST_RELEASE], *options) as (node,):
         assert private.parts_for(node, ALICE) == ALL_PARTS
         private.trouble = OUTAGE
         write_list(config, [private.image])

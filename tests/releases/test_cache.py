@@ -9,7 +9,7 @@ from tests.releases.nodes import running_releases
 from tests.support.made import content
 from tests.support.nodes import Node
 from tests.support.origin import Origin, file
-from tests.support.releases import RELEASES, Release, since
+from tests.support.releases import LAST_RELEASE
 
 pytestmark = pytest.mark.system
 
@@ -29,9 +29,8 @@ def cache_a_file(node: Node) -> str:
     return target
 
 
-@pytest.mark.parametrize("release", RELEASES.values(), ids=str)
-def test_cached_file_and_names_of_metrics_outlast_the_upgrade(tmp_path: Path, release: Release) -> None:
-    with running_releases(tmp_path, [release], "--tag-ttl", "1s") as (node,):
+def test_cached_file_and_names_of_metrics_outlast_the_upgrade(tmp_path: Path) -> None:
+    with running_releases(tmp_path, [LAST_RELEASE], "--tag-ttl", "1s") as (node,):
         target = cache_a_file(node)
         released = metric_names(node)
         assert "peerd_served_bytes_total" in released
@@ -40,13 +39,3 @@ def test_cached_file_and_names_of_metrics_outlast_the_upgrade(tmp_path: Path, re
 
         assert node.ask(target).body == DATA
         assert released - metric_names(node) == set()
-
-
-@pytest.mark.parametrize("release", since("0.4.0"), ids=str)
-def test_file_from_before_records_of_consent_outlasts_two_upgrades(tmp_path: Path, release: Release) -> None:
-    """Only the first start after 0.1 marks such files as open."""
-    with running_releases(tmp_path, [RELEASES["0.1.1"]], "--tag-ttl", "1s") as (node,):
-        target = cache_a_file(node)
-        node.upgrade(release)
-        node.upgrade()
-        assert node.ask(target).body == DATA

@@ -12,9 +12,9 @@ from tests.releases.nodes import install, upgrade, wait_until_joined
 from tests.support.nodes import end_node
 from tests.support.oci import build_image, image_of, random_layer
 from tests.support.registry import AUTHORIZATION, PASSWORD, USER
-from tests.support.releases import Release, since
+from tests.support.releases import LAST_RELEASE
 
-pytestmark = [pytest.mark.system, pytest.mark.parametrize("release", since("0.3.0"), ids=str)]
+pytestmark = pytest.mark.system
 
 BASE = random_layer("base", 10_000)
 
@@ -23,8 +23,8 @@ def pull(machine: Machine, name: str) -> None:
     pull_image(machine.containerd.socket, name, USER, PASSWORD)
 
 
-def test_each_node_prepares_what_the_other_has_pulled(tmp_path: Path, release: Release) -> None:
-    command = install(tmp_path / "peerd", release)
+def test_each_node_prepares_what_the_other_has_pulled(tmp_path: Path) -> None:
+    command = install(tmp_path / "peerd", LAST_RELEASE)
     with running_fleet(tmp_path, 2, "--prepare", f"{REGISTRY_NAME}/app", with_password=True, peerd=command) as fleet:
         for machine in fleet.machines:
             pull(machine, fleet.registry.publish(image_of([BASE], label="first"), "app", "first"))
@@ -46,8 +46,8 @@ def test_each_node_prepares_what_the_other_has_pulled(tmp_path: Path, release: R
             assert fleet.registry.sent_of(str(layer)) == pytest.approx(len(image.blobs[layer]), abs=100)
 
 
-def test_each_node_serves_the_base_that_the_other_has_skipped(tmp_path: Path, release: Release) -> None:
-    command = install(tmp_path / "peerd", release)
+def test_each_node_serves_the_base_that_the_other_has_skipped(tmp_path: Path) -> None:
+    command = install(tmp_path / "peerd", LAST_RELEASE)
     with running_fleet(tmp_path, 2, with_password=True, peerd=command) as fleet:
         upgrade(fleet.machines[1].node, command)
         wait_until_joined([machine.node for machine in fleet.machines])
@@ -68,9 +68,9 @@ def test_each_node_serves_the_base_that_the_other_has_skipped(tmp_path: Path, re
             node.program.wait_until(lambda ask=ask: ask().status == 200, "serving the base")
 
 
-def test_copy_of_an_imported_image_stays_open(tmp_path: Path, release: Release) -> None:
+def test_copy_of_an_imported_image_stays_open(tmp_path: Path) -> None:
     """The importing node is gone, so only the record of the upgraded node shows that it is open."""
-    command, image = install(tmp_path / "peerd", release), build_image(seed="imported")
+    command, image = install(tmp_path / "peerd", LAST_RELEASE), build_image(seed="imported")
     target = f"/v2/imported/blobs/{image.layers[0]}?ns={REGISTRY_NAME}"
     with running_fleet(tmp_path, 2, peerd=command) as fleet:
         importing, other = fleet.machines

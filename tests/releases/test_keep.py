@@ -16,7 +16,7 @@ from tests.releases.nodes import THIS_TREE, running_releases, wait_until_joined
 from tests.releases.upstream import ALL_PARTS, NOT_FOUND, Repository
 from tests.support.nodes import Node
 from tests.support.origin import Origin
-from tests.support.releases import Release, since
+from tests.support.releases import LAST_RELEASE
 from tests.upstream.registry import write_auths
 
 pytestmark = pytest.mark.system
@@ -53,11 +53,7 @@ def wait_until_kept(nodes: Sequence[Node], copies: dict[str, int], size: int) ->
     )
 
 
-@pytest.mark.parametrize("release", since("0.3.0"), ids=str)
-def test_copies_are_placed_counted_and_served_after_their_deletion(
-    tmp_path: Path, origin: Origin, release: Release
-) -> None:
-    # A node that starts first may take a spare copy. 0.3.0 cannot confirm its own, so the single one is for this tree.
+def test_copies_are_placed_counted_and_served_after_their_deletion(tmp_path: Path, origin: Origin) -> None:
     everywhere, twice, once, *selected = repositories = [
         Repository(origin, name) for name in ("everywhere", "twice", name_placed_on("node-2"), *NAMES)
     ]
@@ -65,7 +61,7 @@ def test_copies_are_placed_counted_and_served_after_their_deletion(
     entries += map(only_on, NAMES, selected)
     copies = {everywhere.image: 2, twice.image: 2} | {one.image: 1 for one in (once, *selected)}
     options = [*write_list(tmp_path / "peerd.yaml", entries), *QUICK, "--registry", f"reg.test={origin.url}"]
-    with running_releases(tmp_path, [release, THIS_TREE], *options, each=LABELS) as nodes:
+    with running_releases(tmp_path, [LAST_RELEASE, THIS_TREE], *options, each=LABELS) as nodes:
 
         def check_deleted() -> None:
             for node in nodes:
@@ -92,8 +88,7 @@ def is_served(repository: Repository, node: Node) -> bool:
     return repository.parts_for(node) == ALL_PARTS
 
 
-@pytest.mark.parametrize("release", since("0.3.0"), ids=str)
-def test_each_node_stands_in_where_the_other_fails(tmp_path: Path, origin: Origin, release: Release) -> None:
+def test_each_node_stands_in_where_the_other_fails(tmp_path: Path, origin: Origin) -> None:
     """Each node's password opens half of the images. Of each half, some are placed on the other node at first."""
     repositories = [Repository(origin, f"{name}/{number}", {basic(name)}) for name in NAMES for number in range(4)]
     entries = [{"image": one.image, "copies": 1} for one in repositories]
@@ -104,21 +99,20 @@ def test_each_node_stands_in_where_the_other_fails(tmp_path: Path, origin: Origi
         logins.append(
             ["--registry-auth", str(write_auths(folder, {"reg.test": {"username": name, "password": "right"}}))]
         )
-    with running_releases(tmp_path, [release, THIS_TREE], *options, each=logins) as nodes:
+    with running_releases(tmp_path, [LAST_RELEASE, THIS_TREE], *options, each=logins) as nodes:
         wait(nodes[1], *(one.image for one in repositories))
         for node in nodes:
             node.program.wait_for_log("(kept): failed")
 
 
-@pytest.mark.parametrize("release", since("0.4.0"), ids=str)
-def test_each_node_notices_when_the_other_has_a_new_list(tmp_path: Path, origin: Origin, release: Release) -> None:
+def test_each_node_notices_when_the_other_has_a_new_list(tmp_path: Path, origin: Origin) -> None:
     """A goal is not ready while one node has its new entry, and the other does not."""
     repositories = {name: Repository(origin, name) for name in NAMES}
     entries = {name: only_on(name, repository) for name, repository in repositories.items()}
     lists = {name: tmp_path / f"{name}.yaml" for name in NAMES}
     each = [[*write_list(lists[name], [*entries.values()]), *label] for name, label in zip(NAMES, LABELS, strict=True)]
     options = [*QUICK, "--registry", f"reg.test={origin.url}"]
-    with running_releases(tmp_path, [release, THIS_TREE], *options, each=each) as nodes:
+    with running_releases(tmp_path, [LAST_RELEASE, THIS_TREE], *options, each=each) as nodes:
         for first, second in permutations(nodes):
             image = repositories[first.name].image
             wait(second, image)

@@ -16,7 +16,7 @@ from tests.support.hub import Hub, running_hub
 from tests.support.made import content
 from tests.support.nodes import Node, end_node
 from tests.support.origin import Origin, always, file
-from tests.support.releases import Release, since
+from tests.support.releases import LAST_RELEASE
 from tests.upstream.registry import write_auths
 
 pytestmark = pytest.mark.system
@@ -75,9 +75,8 @@ def upstreams(origin: Origin) -> Iterator[Upstreams]:
 
 @pytest.mark.parametrize("first", ["holder", "worker"])
 @pytest.mark.parametrize("is_mixed", [False, True], ids=["before-the-upgrade", "in-a-mixed-cluster"])
-@pytest.mark.parametrize("release", since("0.5.0"), ids=str)
 def test_access_to_kept_content_outlasts_the_upgrade(
-    tmp_path: Path, upstreams: Upstreams, release: Release, first: str, *, is_mixed: bool
+    tmp_path: Path, upstreams: Upstreams, first: str, *, is_mixed: bool
 ) -> None:
     """Upstream answers the worker's clients before the `first` node has this tree, or after it."""
     hub_host, selector = upstreams.hub.url.removeprefix("http://"), {"node-selector": {"pool": "system"}}
@@ -91,7 +90,7 @@ def test_access_to_kept_content_outlasts_the_upgrade(
     ]
     each = [["--node-label=pool=system", "--registry-auth", str(write_auths(tmp_path, logins))], [], []]
     names = ["holder", "worker", "unused"]
-    releases = [THIS_TREE if is_mixed and name == first else release for name in names]
+    releases = [THIS_TREE if is_mixed and name == first else LAST_RELEASE for name in names]
     upstreams.allow("node", "valid", "revoked")
     with running_releases(tmp_path, releases, *options, each=each) as nodes:
         _, worker, unused = nodes

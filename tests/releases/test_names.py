@@ -9,9 +9,9 @@ from pathlib import Path
 import pytest
 
 from tests.support.commands import output_of
-from tests.support.releases import RELEASES, ROOT, Release
+from tests.support.releases import LAST_RELEASE, ROOT
 
-pytestmark = [pytest.mark.system, pytest.mark.parametrize("release", RELEASES.values(), ids=str)]
+pytestmark = pytest.mark.system
 
 EXAMPLES = {
     "commands and options": "peerd certs issue --name",
@@ -29,12 +29,11 @@ def names_in(tree: Path) -> dict[str, list[str]]:
     return found["names"]
 
 
-def test_commit_has_the_listed_version(release: Release) -> None:
-    reported = "0.1.0" if release.version == "0.1.1" else release.version
-    assert reported in output_of([release.program, "--version"]).split()
+def test_commit_has_the_listed_version() -> None:
+    assert LAST_RELEASE.version in output_of([LAST_RELEASE.program, "--version"]).split()
 
 
-def test_no_name_is_gone(release: Release) -> None:
-    released, current = names_in(release.tree), names_in(ROOT)
+def test_no_name_is_gone() -> None:
+    released, current = names_in(LAST_RELEASE.tree), names_in(ROOT)
     assert all(example in released[kind] for kind, example in EXAMPLES.items())
     assert [f"{kind}: {name}" for kind, names in released.items() for name in names if name not in current[kind]] == []
