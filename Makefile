@@ -38,7 +38,7 @@ UV_INSTALL := scripts/like_pip.sh $(BIN)/python $(UV) pip install --quiet --cach
 help:
 	@awk -F ':.*## ' '/^##@ / {printf "\n%s\n", substr($$0, 5)} /^[a-z][a-z0-9-]*:.*## / {printf "  make %-16s %s\n", $$1, $$2}' \
 		$(MAKEFILE_LIST)
-	@printf '\ndocs/build.md also has the targets for maintainers.\n'
+	@printf '\ndocs/development/build.md also has the targets for maintainers.\n'
 
 ##@ Every day
 
@@ -117,7 +117,7 @@ test-packaging: $(VENV)/.installed-dev programs  ## Test the image, docker-compo
 test-stress: $(VENV)/.installed-dev programs  ## Test memory, disk and bandwidth limits, chaos and churn, on a calm machine
 	$(BIN)/python -m pytest --tier stress $(TESTS)
 
-check-releases: $(VENV)/.installed-dev programs  ## Test upgrades from each release, and clusters of old and new nodes
+check-releases: $(VENV)/.installed-dev programs  ## Test the upgrade from the last release, the rollback, and clusters of both
 	$(BIN)/python -m pytest --numprocesses $(JOBS) --dist worksteal tests/releases
 
 e2e: $(VENV)/.installed-dev  ## Test the image, the chart and the manual on a real Kubernetes with three nodes; needs root

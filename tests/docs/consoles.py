@@ -11,7 +11,7 @@ from tests.docs.markdown import ROOT, Page, pages
 # Patterns of page and command, and the test that runs these commands.
 _RUN_BY = {
     r"(CONTRIBUTING|docs/development/build)\.md (\S+=\S+ )*(make (venv|lint|test|soak)|\.venv/bin/pytest)\b.*": "tests/docs/test_consoles.py",
-    r"CONTRIBUTING\.md \.venv/bin/python -m peerd_gossip\.simulation .*": "tests/docs/test_consoles.py",
+    r"CONTRIBUTING\.md \.venv/bin/python -m bench\.gossip_simulation .*": "tests/docs/test_consoles.py",
     r"README\.md make .*": "tests/docs/test_consoles.py",
     r"docs/first-steps\.md peerd .*": "tests/docs/test_consoles.py",
     r"docs/operations\.md (peerd|promtool) .*": "tests/docs/test_consoles.py",
