@@ -75,6 +75,8 @@ class Content:
         is_background: whether the content is downloaded because the operator wants it kept cached or pre-pulled, and
             not for a client. Fetches for clients then have priority.
         is_for_containerd: whether the client is containerd, and this node can read the file that containerd stores.
+        is_verified_by_client: whether containerd's content store is about to write the whole blob, and so will verify
+            its digest. The `User-Agent` does not show that, because other programs use containerd's library.
     """
 
     key: ContentKey
@@ -85,6 +87,7 @@ class Content:
     is_following: bool = False
     is_background: bool = False
     is_for_containerd: bool = False
+    is_verified_by_client: bool = False
 
     @property
     def requester(self) -> Requester:

@@ -97,13 +97,14 @@ class DigestVerifier:
     def leave_to_client(self, content: Content, entry: Entry, wanted: ByteRange) -> bool:
         """Decide at the start of a read whether to leave digest verification to the client, and return True if so.
 
-        Only containerd is trusted to verify a blob. It may then get the whole blob before this node has verified it.
+        Only containerd's content store is trusted to verify a blob. It may then get the whole blob before this node has
+        verified it.
         """
         if content.key in self._left:
             # A range of containerd that starts later in the blob is a parallel request of the same pull.
             if not (content.is_for_containerd and wanted.start):
                 self._take_back(content.key)
-        elif content.is_for_containerd and len(wanted) == content.size and self._can_wait(entry):
+        elif content.is_verified_by_client and len(wanted) == content.size and self._can_wait(entry):
             self._leave(content, entry, LEFT_SECONDS)
         return content.key in self._left
 

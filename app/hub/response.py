@@ -94,7 +94,7 @@ class HubResponse:
     def of_file(cls, commit: str, etag: str, size: int | None, digest: Digest | None) -> Self:
         """Return a successful response that describes a file in its headers, and has no body.
 
-        `digest` is None for a large file whose SHA-256 the hub does not send.
+        `digest` is None if the hub does not send the file's SHA-256, and peerd cannot compute it.
         """
         headers = {"etag": f'"{etag}"', "x-repo-commit": commit}
         if size is not None:

@@ -16,9 +16,10 @@ from app.hub.listing import ENTRIES_MAX, LISTING_BYTES_MAX, FileListing, ListedF
 from app.hub.response import HubDenied, HubResponse, Streamed
 from app.hub.target import Target, parse_target
 from app.upstream.hub_api import BODY_BYTES_MAX, HubApi, beginning_of, decoded
-from app.upstream.transport.body import content_length
+from app.upstream.transport.body import content_encoding, content_length
 
 _SHA256 = re.compile(r"[0-9a-f]{64}")
+_GIT_HASH = re.compile(r"[0-9a-f]{40}")
 _OF_BODY = ("Accept-Ranges", "Content-Encoding", "Content-Range", "ETag", "Last-Modified")
 _OF_BUCKETS = ("Link", "X-File-Mode", "X-Linked-Size", "X-Xet-Hash", "X-Xet-Refresh-Route")
 """Headers that reach the client only in responses about the hub's storage buckets. peerd removes references to Xet, the
@@ -220,15 +221,23 @@ class HubSource:
     ) -> tuple[HubResponse, bytes | None]:
         """Download a file to compute its SHA-256, which the hub did not send. Return the response and the bytes.
 
-        For a file larger than BODY_BYTES_MAX, the response has no digest, and the bytes are None.
+        If the file is larger than BODY_BYTES_MAX, or nothing shows that the download is complete, the response has no
+        digest, and the bytes are None. Raises UpstreamUnavailable if the download is known to be incomplete.
         """
         if size is not None and size > BODY_BYTES_MAX:
             return HubResponse.of_file(target.revision, etag or own_etag(target), size, None), None
         received = await self._api.ask("GET", f"{self.url}/{target}", authorization)
         if received.status != 200:
             raise HubDenied(HubResponse.of(received.status, received.headers, received.body or b""))
-        etag = etag or _etag(received.headers) or own_etag(target)
-        if (data := received.body) is None:
+        data = received.body
+        etag = etag or _etag(received.headers)
+        if data is not None and size is None and not _has_marked_end(received.headers, data):
+            if not _GIT_HASH.fullmatch(etag):
+                data = None
+            elif not _seen(data, ListedFile(target.path, len(data), etag, None)).is_expected:
+                raise UpstreamUnavailable(f"{self.url}/{target} ends after {len(data)} bytes, and is incomplete")
+        etag = etag or own_etag(target)
+        if data is None:
             return HubResponse.of_file(target.revision, etag, size, None), None
         if size not in (None, len(data)):
             raise SourceLied(f"{self.url}/{target} has {len(data)} bytes, and the hub said {size}")
@@ -271,7 +280,9 @@ class HubSource:
         """Send a request, and return its response, even if it is a denial or a 404."""
         received = await self._api.ask(method, f"{self.url}/{target}", authorization)
         if received.body is None:
-            raise UpstreamUnavailable(f"{self.url} answers with more than {BODY_BYTES_MAX} bytes")
+            raise UpstreamUnavailable(
+                f"{self.url} answers with more than {BODY_BYTES_MAX} bytes, or an unknown encoding"
+            )
         return HubResponse.of(received.status, received.headers, received.body)
 
 
@@ -286,6 +297,15 @@ def _seen(data: bytes, listed: ListedFile) -> Seen:
     hashed = listed.git_hash()
     hashed.update(data)
     return listed.seen(hashed.hexdigest(), data[:START_BYTES])
+
+
+def _has_marked_end(headers: Mapping[str, str], data: bytes) -> bool:
+    """Return whether a truncated body would have been noticed: by its length, its last chunk or its gzip trailer.
+
+    Any other body ends with its connection, so a broken connection looks like the end (RFC 9112, section 8).
+    """
+    is_decompressed = bool(data) and content_encoding(headers) is not None
+    return is_decompressed or "Content-Length" in headers or "Transfer-Encoding" in headers
 
 
 def _etag(headers: Mapping[str, str]) -> str:

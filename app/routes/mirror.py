@@ -11,6 +11,7 @@ to mean that there is nothing to list.
 """
 
 import logging
+import os
 import time
 from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, nullcontext
@@ -211,10 +212,11 @@ async def get_blob(
 
 
 async def _for_containerd(request: Request, found: Found, location: BlobInRegistry) -> Found:
-    """Prepare the cache for sending a blob to containerd, and return `found` with `is_for_containerd` filled in.
+    """Prepare the cache for sending a blob to containerd, and return `found` with what is known about this client.
 
     containerd writes the blob to a file of its own. If possible, the cache reads the blob from that file instead of
-    writing a second copy.
+    writing a second copy. containerd creates that file before its request, so an empty file shows that the client will
+    verify the blob. A file with bytes belongs to another request, or was left by a failed pull.
 
     If containerd begins to download a blob that is completely cached, the cached chunks are checked against their
     checksums again. The download may be the retry of a pull that has failed because of damaged bytes.
@@ -222,12 +224,14 @@ async def _for_containerd(request: Request, found: Found, location: BlobInRegist
     node = node_of(request)
     if node.skipped is not None:
         node.skipped.blob_served(location)
+    content = replace(found.content, is_for_containerd=node.store.has_files)
     if (entry := found.entry) is not None:
         if entry.whole and clients.falls_back(request.scope["headers"]):
             entry.distrust(0, entry.meta.chunks)
         if node.cache.transit.is_useful(entry) and (file := await node.store.open_ingest(location.digest)) is not None:
+            content = replace(content, is_verified_by_client=os.fstat(file.fileno()).st_size == 0)
             node.cache.transit.begin(entry, file)
-    return replace(found, content=replace(found.content, is_for_containerd=node.store.has_files))
+    return replace(found, content=content)
 
 
 async def list_referrers(

@@ -6,6 +6,8 @@ responses. No single hub may use much more than half of a limit.
 """
 
 import asyncio
+import gzip
+import io
 import zlib
 from collections.abc import AsyncIterator, Mapping
 from contextlib import AsyncExitStack, asynccontextmanager
@@ -69,9 +71,9 @@ class HubApi:
     ) -> UpstreamResponse:
         """Send a request, follow redirects, and return the last response, even if its status is 4xx.
 
-        The body is None if it has more than `size_max` bytes. The caller must store or drop the body before it awaits
-        anything else. Otherwise large bodies could pile up in memory, because LARGE_BODIES_MAX limits only the bodies
-        that are still being read.
+        The body is None if it has more than `size_max` bytes, or an encoding other than gzip. The caller must store or
+        drop the body before it awaits anything else. Otherwise large bodies could pile up in memory, because
+        LARGE_BODIES_MAX limits only the bodies that are still being read.
 
         Raises:
             UpstreamForbidden: this node may not ask the hub, or a host that the hub redirects to.
@@ -152,13 +154,16 @@ async def beginning_of(body: AsyncIterator[bytes], size: int) -> tuple[bytes, bo
 def decoded(body: bytes, headers: Mapping[str, str], size_max: int) -> bytes | None:
     """Return `body`, decompressed if it is gzip, which some servers send although peerd does not ask for it.
 
-    Returns None if the decompressed body has more than `size_max` bytes. Raises UpstreamUnavailable for invalid gzip.
+    Returns None if the body has another encoding, or if the decompressed body has more than `size_max` bytes. Raises
+    UpstreamUnavailable if the gzip stream is invalid or incomplete.
     """
-    if not body or content_encoding(headers) != "gzip":
+    if not body or (encoding := content_encoding(headers)) is None:
         return body
+    if encoding.lower() not in ("gzip", "x-gzip"):
+        return None
     try:
-        body = zlib.decompressobj(wbits=31).decompress(body, size_max + 1)
-    except zlib.error as error:
+        body = gzip.GzipFile(fileobj=io.BytesIO(body)).read(size_max + 1)
+    except (EOFError, gzip.BadGzipFile, zlib.error) as error:
         raise UpstreamUnavailable(f"a response of the hub cannot be decoded: {error}") from error
     return body if len(body) <= size_max else None
 

@@ -98,7 +98,12 @@ class Layer:
     def another(self, name: str) -> "Layer":
         """A layer of the same size in the same cache."""
         content, entry = self.core.content(DATA, digest=Digest.of(name.encode()))
-        return Layer(self.core, replace(content, is_for_containerd=True), entry, self.path.with_name(name))
+        return Layer(
+            self.core,
+            replace(content, is_for_containerd=True, is_verified_by_client=True),
+            entry,
+            self.path.with_name(name),
+        )
 
     async def looked(self) -> None:
         """Wait until the task of a layer has made a whole round."""
@@ -138,7 +143,9 @@ class Layer:
 
     async def read(self) -> bytes:
         """What another client gets."""
-        return await self.core.read(replace(self.content, is_for_containerd=False), self.entry)
+        return await self.core.read(
+            replace(self.content, is_for_containerd=False, is_verified_by_client=False), self.entry
+        )
 
 
 @asynccontextmanager
@@ -153,7 +160,9 @@ async def new_layer(
         ) as core:
             core.cache.transit.window_chunks = WINDOW_CHUNKS
             content, entry = core.content(DATA, digest=Digest.of(DATA))
-            yield Layer(core, replace(content, is_for_containerd=True), entry, folder / "ingest")
+            yield Layer(
+                core, replace(content, is_for_containerd=True, is_verified_by_client=True), entry, folder / "ingest"
+            )
 
 
 @pytest.mark.parametrize("right", [None, 1000], ids=["at once", "from two sources"])
@@ -215,7 +224,9 @@ async def test_layer_from_a_peer_is_fetched_only_as_far_ahead_as_a_fetch_takes(
     source = FakeSource(DATA, [Behaviour(sends)])
     async with running_core(tmp_path / "cache", WithWholePeer([], source), chunk_size=CHUNK) as core:
         content, entry = core.content(DATA, digest=Digest.of(DATA))
-        layer = Layer(core, replace(content, is_for_containerd=True), entry, tmp_path / "ingest")
+        layer = Layer(
+            core, replace(content, is_for_containerd=True, is_verified_by_client=True), entry, tmp_path / "ingest"
+        )
         with layer.path.open("ab", buffering=0) as file, core.reader.reading(layer.content, entry) as reading:
             layer.begin()
             async for part in reading.slices():

@@ -60,3 +60,14 @@ def test_second_attempt_succeeds(fleet: Fleet, where: str) -> None:
     for machine in fleet.machines:
         response = machine.node.ask(target)
         assert response.body == image.blobs[layer] or len(response.body) < len(image.blobs[layer])
+
+
+def test_client_with_only_the_name_of_containerd_does_not_get_a_wrong_layer(fleet: Fleet) -> None:
+    """containerd's Go library sends its `User-Agent` for any program, but only the content store verifies."""
+    image = build_image(seed="library", layers=1, layer_size=LAYER_BYTES)
+    fleet.registry.publish(image, "library")
+    layer = image.layers[0]
+    flip(next(fleet.registry.storage.rglob(f"{layer.hex}/data")))
+    target = f"/v2/library/blobs/{layer}?ns={REGISTRY_NAME}"
+    response = fleet.machines[0].node.ask(target, headers={"User-Agent": "containerd/2.1.0"})
+    assert len(response.body) < len(image.blobs[layer])
