@@ -15,22 +15,25 @@ containerd 2.x migrates settings from older sections to newer ones, up to its ow
 version 4 from containerd 2.3 on. containerd reports no error for a section that it ignores, so peerd reports such
 sections. This module follows containerd's source (`LoadConfig`, `mergeConfig` and the plugins' `ConfigMigration`;
 tested against `containerd config dump`).
+
+From 2.4 on, containerd reports the `config_path` that it uses. Its report takes precedence over the files
+(`config_at`).
 """
 
 import codecs
 import os
 import re
 import tomllib
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, NamedTuple
 
 import grpc
 from google.protobuf.empty_pb2 import Empty
 
-from app.containerd._pb import version_pb2
+from app.containerd._pb import introspection_pb2, version_pb2
 from app.containerd.rpc import CHANNEL_OPTIONS, reason_of, stub
 from app.errors import PeerdError
 from app.settings import distributions
@@ -57,9 +60,13 @@ class ContainerdVersion(NamedTuple):
 
 
 class _VersionResponse(NamedTuple):
-    """A version that containerd has reported, with the inode and modification time that its socket had then."""
+    """What containerd has reported, with the inode and modification time that its socket had then.
+
+    `config_path` is None if containerd does not report that setting.
+    """
 
     version: str
+    config_path: str | None
     identity: tuple[int, int]
 
 
@@ -70,16 +77,26 @@ _last_responses: dict[Path, _VersionResponse] = {}
 def version_at(socket: Path) -> str:
     """Ask the containerd at `socket` for its version, e.g. `1.6.20~ds1`.
 
-    May block for seconds. Raises VersionUnknown if containerd does not respond.
+    Also asks for its `config_path`, which is remembered for `config_at`. May block for seconds. Raises VersionUnknown
+    if containerd does not respond.
     """
     identity = _identity(socket)
     with grpc.insecure_channel(f"unix://{socket.absolute()}", options=CHANNEL_OPTIONS) as channel:
         try:
             version = str(stub(channel, version_pb2, "Version", "Version")(Empty(), timeout=_TIMEOUT_SECONDS).version)
+            release = ContainerdVersion.parse(version)
+            config_path = _exported_config_path(channel) if release and release >= _EXPORTS_CONFIG_PATH else None
         except grpc.RpcError as error:
             raise VersionUnknown(reason_of(error)) from error
-    _last_responses[socket] = _VersionResponse(version, identity)
+    _last_responses[socket] = _VersionResponse(version, config_path, identity)
     return version
+
+
+def _exported_config_path(channel: grpc.Channel) -> str | None:
+    """Return the `config_path` that the CRI plugin uses, or None if the plugin does not run. Raises grpc.RpcError."""
+    request = introspection_pb2.PluginsRequest(filters=["type==io.containerd.cri.v1,id==images"])
+    response = stub(channel, introspection_pb2, "Introspection", "Plugins")(request, timeout=_TIMEOUT_SECONDS)
+    return next((plugin.exports.get("RegistryConfigPath") for plugin in response.plugins), None)
 
 
 def last_version_at(socket: Path) -> str | None:
@@ -123,6 +140,8 @@ _GRPC_PLUGIN = "io.containerd.server.v1.grpc"  # Replaces the section `grpc` in 
 # (`migrateConfig`).
 _MOVED_SETTINGS = ("registry", "max_concurrent_downloads", "image_pull_with_sync_fs")
 _MOVED_UP = ("disable_snapshot_annotations", "discard_unpacked_layers")
+# A key that `_documents` adds to each registry section: the file of each setting. It is merged and migrated with them.
+_FILES = "peerd.files"
 _BYTE_ORDER_MARK = "\ufeff"
 # containerd itself has no limit, but reads each file only once.
 _FILES_MAX = 100
@@ -133,9 +152,16 @@ USUAL_MIRROR_FOLDER = Path("/etc/containerd/certs.d")
 DEFAULT_MIRROR_FOLDERS = (USUAL_MIRROR_FOLDER, Path("/etc/docker/certs.d"))
 """The default of `config_path` from containerd 2.2 on. EKS and Bottlerocket configure the same folders."""
 
+DEFAULT_IMPORTS = "/etc/containerd/conf.d/*.toml"
+"""The files that the newest releases of containerd import if `config.toml` has no `imports`, or does not exist."""
+
 _HAS_TRANSFERS = ContainerdVersion(2, 1)
 _HAS_DEFAULT_FOLDERS = ContainerdVersion(2, 2)
 _HAS_VERSION_4 = ContainerdVersion(2, 3)
+_EXPORTS_CONFIG_PATH = ContainerdVersion(2, 4)
+# The first release with `DEFAULT_IMPORTS`, and the last release that lacks them. 2.4.3 is older than 2.3.9.
+_IMPORTS_FROM_2_3 = ContainerdVersion(2, 3, 9)
+_NO_IMPORTS_UP_TO = ContainerdVersion(2, 4, 3)
 # From these releases on, a relative pattern in `imports` starts at the folder of the file that contains it.
 _FIXED_IN_1_6 = ContainerdVersion(1, 6, 30)
 _FIXED_IN_1_7 = ContainerdVersion(1, 7, 16)
@@ -162,6 +188,10 @@ class ContainerdConfig:
             containerd 1.x, where an imported section replaces the whole section instead of adding to it.
         is_joined: whether containerd treats several folders in `config_path` as a single path (`joined_path`).
         flushes_layers: whether a pull syncs each unpacked layer to disk before it continues.
+        imports: the files that `config.toml` imports, directly or not.
+        overrides: the imported file that decides a setting, whatever `config.toml` says. The keys are `config_path`,
+            `mirrors`, `configs`, and the headers in `ignored`.
+        is_reported: whether `config_path` comes from containerd's own report, because the files have another value.
     """
 
     version: int = 1
@@ -173,23 +203,72 @@ class ContainerdConfig:
     drop_ins: Path | None = None
     is_joined: bool = False
     flushes_layers: bool = False
+    imports: tuple[Path, ...] = ()
+    overrides: Mapping[str, Path] = field(default_factory=dict)
+    is_reported: bool = False
 
 
-def read_config(path: Path, running: ContainerdVersion | None = None) -> ContainerdConfig:
+def config_at(socket: Path, path: Path, running: ContainerdVersion | None) -> ContainerdConfig:
+    """Return the settings of the containerd at `socket`, whose `config.toml` is `path`. Raises ConfigUnreadable.
+
+    If containerd has reported its `config_path` (`version_at`), that value is used, because containerd may have read
+    other files than peerd sees. But if a file has changed since containerd started, the files count: containerd will
+    use their value after its restart.
+    """
+    config = read_config(path, running)
+    reported = _reported_config_path(socket)
+    if reported is None or _folders_in(reported) == config.config_path or changed_file(socket, path, config):
+        return config
+    return read_config(path, running, reported=reported)
+
+
+def _reported_config_path(socket: Path) -> str | None:
+    """Return the `config_path` that containerd has reported, or None if it has not, or has been stopped since."""
+    last = _last_responses.get(socket)
+    try:
+        return last.config_path if last is not None and last.identity == _identity(socket) else None
+    except VersionUnknown:
+        return None
+
+
+def changed_file(socket: Path, path: Path, config: ContainerdConfig) -> Path | None:
+    """Return `config.toml` or an import if it has changed since containerd started and created its socket."""
+    started_at = _modified_at(socket)
+    return next((file for file in (path, *config.imports) if 0 < started_at < _modified_at(file)), None)
+
+
+def _modified_at(path: Path) -> float:
+    """Return the file's modification time in seconds since the epoch, or 0 if it cannot be determined."""
+    try:
+        return path.stat().st_mtime
+    except OSError:
+        return 0.0
+
+
+def read_config(
+    path: Path, running: ContainerdVersion | None = None, *, reported: str | None = None
+) -> ContainerdConfig:
     """Read `config.toml` and its imports as the containerd version `running` would. Raises ConfigUnreadable.
 
     If `running` is None, a file of version 3 or higher is read as containerd 2.x would, and other files as 1.x would.
+    `reported` is a value of `config_path` that replaces the files' value and their mirrors.
     """
     has_defaults = running is not None and running >= _HAS_DEFAULT_FOLDERS
-    documents = [] if has_defaults and is_missing(path) else list(_documents(path, running))
-    version = _version(documents[0]) if documents else 3
+    files = _documents(path, running, may_be_missing=has_defaults)
+    documents = list(files.values())
+    version = _version(documents[0])
     is_modern = running.major >= 2 if running else version >= 3
     name, images = _pull_settings_2(documents, running) if is_modern else _pull_settings_1(path, documents)
     registry = _table(images, "registry")
     folders = _folders_in(registry.get("config_path"))
     mirrors = tuple(_table(registry, "mirrors"))
-    if has_defaults and not folders and not mirrors:
+    if reported is not None:
+        folders, mirrors = _folders_in(reported), ()
+    elif has_defaults and not folders and not mirrors:
         folders = DEFAULT_MIRROR_FOLDERS
+    ignored = {} if registry else _sections(files, other_than=name)
+    deciding = ignored | (_table(registry, _FILES) if is_modern else _deciding_files_1(files, name))
+    main, *imports = files
     configs = _table(registry, "configs")
     tls = tuple(host for host in configs if _table(_table(configs, host), "tls"))
     return ContainerdConfig(
@@ -198,10 +277,13 @@ def read_config(path: Path, running: ContainerdVersion | None = None) -> Contain
         mirrors=mirrors,
         tls=() if is_modern and folders else tls,
         passwords=tuple(host for host in configs if any(_table(_table(configs, host), "auth").values())),
-        ignored=() if registry else tuple(_sections(documents, other_than=name)),
+        ignored=tuple(ignored),
         flushes_layers=bool(images.get("image_pull_with_sync_fs")),
-        drop_ins=_drop_ins(path, documents) if is_modern else None,
+        drop_ins=_drop_ins(path, documents[0]) if is_modern else None,
         is_joined=len(folders) > 1 and _uses_transfer_service(images, running),
+        imports=tuple(imports),
+        overrides={setting: file for setting, file in deciding.items() if file != main},
+        is_reported=reported is not None,
     )
 
 
@@ -222,7 +304,7 @@ def find_content_dir(path: Path, socket: Path, running: ContainerdVersion | None
     Returns None if this process cannot read the file or the folder, or if the file belongs to another containerd.
     """
     try:
-        documents = [] if is_missing(path) else list(_documents(path, running))
+        documents = _documents(path, running, may_be_missing=True).values()
     except ConfigUnreadable:
         return None
     root = distributions.root_for(path)
@@ -269,6 +351,12 @@ def _pull_settings_1(path: Path, documents: list[dict[str, Any]]) -> tuple[str, 
     return name, _table(plugins, name)
 
 
+def _deciding_files_1(files: Mapping[Path, dict[str, Any]], plugin: str) -> dict[str, Path]:
+    """Return the file of each registry setting in containerd 1.x: the last file with any setting of the plugin."""
+    with_plugin = [file for file, document in files.items() if plugin in _table(document, "plugins")]
+    return dict.fromkeys(("config_path", "mirrors", "configs"), with_plugin[-1]) if with_plugin else {}
+
+
 def _pull_settings_2(documents: list[dict[str, Any]], running: ContainerdVersion | None) -> tuple[str, dict[str, Any]]:
     """Return the name and settings of the plugin that configures pulls in containerd 2.x.
 
@@ -306,8 +394,8 @@ def _merged(tables: Iterable[dict[str, Any]]) -> dict[str, Any]:
     return merged
 
 
-def _drop_ins(path: Path, documents: list[dict[str, Any]]) -> Path | None:
-    imports = documents[0].get("imports") if documents else None
+def _drop_ins(path: Path, document: dict[str, Any]) -> Path | None:
+    imports = document.get("imports")
     patterns = [Path(one) for one in imports if isinstance(one, str)] if isinstance(imports, list) else []
     return next((path.absolute().parent / one.parent for one in patterns if one.name == "*.toml"), None)
 
@@ -325,29 +413,46 @@ def _pulls_without_transfer_service(images: dict[str, Any]) -> bool:
     )
 
 
-def _sections(documents: Iterable[dict[str, Any]], *, other_than: str) -> Iterator[str]:
-    """Yield the headers of all sections that configure registries, except that of the plugin `other_than`."""
-    for name in _PLUGINS:
-        if name != other_than and any(_table(_table(_table(one, "plugins"), name), "registry") for one in documents):
-            yield _header(name)
+def _sections(files: Mapping[Path, dict[str, Any]], *, other_than: str) -> dict[str, Path]:
+    """Return the header and the last file of each registry section, except that of the plugin `other_than`."""
+    return {
+        _header(plugin): file
+        for plugin in _PLUGINS
+        for file, document in files.items()
+        if plugin != other_than and _registry_section(document, plugin)
+    }
 
 
-def _documents(path: Path, running: ContainerdVersion | None) -> Iterator[dict[str, Any]]:
-    """Yield the parsed file and its imports in containerd's order, in which later files take precedence."""
-    pending = [path.absolute()]
-    seen = set[Path]()
+def _registry_section(document: dict[str, Any], plugin: str) -> dict[str, Any]:
+    return _table(_table(_table(document, "plugins"), plugin), "registry")
+
+
+def _documents(path: Path, running: ContainerdVersion | None, *, may_be_missing: bool) -> dict[Path, dict[str, Any]]:
+    """Return the parsed file and its imports by path, in containerd's order, in which later files take precedence."""
+    main = path.absolute()
+    documents: dict[Path, dict[str, Any]] = {}
+    pending = [main]
     while pending:
         file = pending.pop(0)
-        if file in seen:
+        if file in documents:
             continue
-        seen.add(file)
-        if len(seen) > _FILES_MAX:
+        if len(documents) == _FILES_MAX:
             raise ConfigUnreadable(f"{path} imports more than {_FILES_MAX} files")
-        document = _load(file, running)
-        yield document
+        is_absent = file == main and may_be_missing and is_missing(main)
+        document = documents[file] = {"version": 3} if is_absent else _load(file, running)
+        for plugin in _PLUGINS:
+            if section := _registry_section(document, plugin):
+                section[_FILES] = dict.fromkeys(section, file)
+        if file == main and _has_default_imports(running):
+            document.setdefault("imports", [DEFAULT_IMPORTS])
         imports = document.get("imports", [])
         for pattern in imports if isinstance(imports, list) else []:
             pending += _imported(file, str(pattern), running)
+    return documents
+
+
+def _has_default_imports(running: ContainerdVersion | None) -> bool:
+    return running is not None and (_IMPORTS_FROM_2_3 <= running < (2, 4) or running > _NO_IMPORTS_UP_TO)
 
 
 def _imported(file: Path, pattern: str, running: ContainerdVersion | None) -> list[Path]:

@@ -16,10 +16,11 @@ from app.containerd.config import (
     ContainerdConfig,
     ContainerdVersion,
     VersionUnknown,
+    changed_file,
+    config_at,
     is_missing,
     last_version_at,
     plugin_section,
-    read_config,
     version_at,
 )
 from app.containerd.mirrors import (
@@ -71,7 +72,7 @@ class ConfigFacts:
         is_forbidden: whether this process lacks the permission to read `config.toml`.
         is_linked: whether `config_path`, read as a single path, resolves to `mirror_folder`. Some versions of
             containerd read a list such as `/a:/b` as one path, so peerd creates a symbolic link at that path.
-        is_newer: whether the configuration has changed since containerd started and read it.
+        changed: `config.toml` or one of its imports, if that file has changed since containerd started and read it.
     """
 
     path: Path
@@ -81,7 +82,11 @@ class ConfigFacts:
     is_missing: bool = False
     is_forbidden: bool = False
     is_linked: bool = False
-    is_newer: bool = False
+    changed: Path | None = None
+
+    def file_of(self, setting: str) -> Path:
+        """Return the file that decides a setting, which is a key of `ContainerdConfig.overrides`."""
+        return self.config.overrides.get(setting, self.path) if self.config else self.path
 
 
 @dataclass(frozen=True, slots=True)
@@ -176,13 +181,17 @@ def check_config(facts: ConfigFacts, version: str | None) -> Finding:
         config = ContainerdConfig(version=3 if running and running.major >= 2 else 2)
         lines = (f"version = {config.version}", *_section(facts, config, running))
         return failed(subject, f"{facts.error}", "write this there and restart containerd:", *lines)
+    if config.is_reported and not config.config_path:
+        seen = f"containerd reports that it has none, so it reads other files than {facts.path} and its imports"
+        return failed(subject, seen, "set --containerd-config to the file that containerd is started with")
     if not config.config_path or config.mirrors or config.tls:
         return _not_set(facts, config, running, version)
+    source = "containerd's running configuration" if config.is_reported else facts.file_of("config_path")
     if facts.mirror_folder not in config.config_path:
         names = ", ".join(map(str, config.config_path))
         return failed(
             subject,
-            f"{facts.path} names {names}, but peerd writes hosts.toml files to {facts.mirror_folder}",
+            f"{source} names {names}, but peerd writes hosts.toml files to {facts.mirror_folder}",
             f"set --hosts-dir {config.config_path[0]} or leave it out, and run `peerd hosts install` with peerd's options",
         )
     if config.is_joined and not facts.is_linked:
@@ -190,10 +199,11 @@ def check_config(facts: ConfigFacts, version: str | None) -> Finding:
             subject,
             f"containerd takes the list in config_path for the name of one directory, {joined_path(config.config_path)}, which does not exist",
             "run `peerd hosts install` with peerd's options, which creates a link of that name, or "
-            f'set config_path = "{facts.mirror_folder}" in {facts.path} and restart containerd',
+            f'set config_path = "{facts.mirror_folder}" in {source} and restart containerd',
         )
-    if facts.is_newer:
-        return warning(subject, f"{facts.path} has changed since containerd started", "restart containerd to apply it")
+    if facts.changed is not None:
+        seen = f"{facts.changed} has changed since containerd started"
+        return warning(subject, seen, "restart containerd to apply it")
     return ok(subject, f"containerd reads {facts.mirror_folder}")
 
 
@@ -206,27 +216,40 @@ def _not_set(
     """
     subject = "config_path"
     lines = _section(facts, config, running)
-    where_to_add = "set this in the file and restart containerd (add the section only if it is missing):"
-    deprecated = [f"mirrors of {', '.join(config.mirrors)}"] if config.mirrors else []
-    deprecated += [f"certificates of {', '.join(config.tls)}"] if config.tls else []
-    if deprecated:
-        seen = f"{facts.path} has {' and '.join(deprecated)} in a deprecated section"
+    file = facts.file_of("config_path")
+    target = file if config.overrides else "the file"
+    where_to_add = f"set this in {target} and restart containerd (add the section only if it is missing):"
+    if seen := _deprecated_settings(facts, config):
         how_to_move = f"move these into hosts.toml files in {facts.mirror_folder}"
         if config.config_path:
             return failed(subject, f"{seen} beside config_path, so containerd's CRI plugin does not start", how_to_move)
         return failed(subject, f"{seen}, and containerd reads no hosts.toml", f"{how_to_move}, {where_to_add}", *lines)
-    seen = f"not set in {facts.path}: containerd reads no hosts.toml"
+    is_overridden = "config_path" in config.overrides
+    seen = f"not set in {file}: containerd reads no hosts.toml"
+    if is_overridden:
+        seen = f"not set in {file}, which overrides {facts.path}: containerd reads no hosts.toml"
     if config.ignored:
         reader = f"containerd {version}" if version else "containerd 1.x"
-        seen = f"{facts.path} has {', '.join(config.ignored)}, which {reader} ignores in a file of version {config.version}"
+        sections = ", and ".join(f"{facts.file_of(header)} has {header}" for header in config.ignored)
+        seen = f"{sections}, which {reader} ignores in a file of version {config.version}"
         if config.version < _VERSION_OF_FULL_NAMES:
             # With a short name such as `cri` in a file of version 2, containerd does not start.
             advice = "give all plugins in the file their full names, set this at its top, and restart containerd:"
             return failed(subject, seen, advice, "version = 2")
-    if config.drop_ins is not None:
+    if config.drop_ins is not None and not is_overridden:
         where_to_add = f"write this to {config.drop_ins / 'peerd.toml'} and restart containerd:"
         lines = (f"version = {config.version}", *lines)
     return failed(subject, seen, where_to_add, *lines)
+
+
+def _deprecated_settings(facts: ConfigFacts, config: ContainerdConfig) -> str | None:
+    """Return a text that says which files have settings that conflict with `hosts.toml`, or None if none has."""
+    by_file: dict[Path, list[str]] = {}
+    for setting, noun, hosts in (("mirrors", "mirrors", config.mirrors), ("configs", "certificates", config.tls)):
+        if hosts:
+            by_file.setdefault(facts.file_of(setting), []).append(f"{noun} of {', '.join(hosts)}")
+    found = ", and ".join(f"{file} has {' and '.join(settings)}" for file, settings in by_file.items())
+    return f"{found} in a deprecated section" if found else None
 
 
 def _section(facts: ConfigFacts, config: ContainerdConfig, running: ContainerdVersion | None) -> tuple[str, ...]:
@@ -266,7 +289,7 @@ def check_logins(facts: MirroringFacts) -> list[Finding]:
     return [
         warning(
             f"login at {host}",
-            f"containerd does not send peerd the password in registry.configs of {facts.config.path}, so private images are not shared",
+            f"containerd does not send peerd the password in registry.configs of {facts.config.file_of('configs')}, so private images are not shared",
             "give pods imagePullSecrets, or name the file with the password in --registry-auth, "
             "which lets all clients of this node pull them",
         )
@@ -319,7 +342,7 @@ def observe_config(settings: Settings, version: str | None) -> ConfigFacts:
     path = settings.containerd_config
     folder = mirror_folder(settings).path
     try:
-        config = read_config(path, ContainerdVersion.parse(version))
+        config = config_at(settings.containerd_socket, path, ContainerdVersion.parse(version))
     except ConfigUnreadable as error:
         is_forbidden = isinstance(error.__cause__, PermissionError)
         return ConfigFacts(path, None, folder, str(error), is_missing=is_missing(path), is_forbidden=is_forbidden)
@@ -328,23 +351,8 @@ def observe_config(settings: Settings, version: str | None) -> ConfigFacts:
         config,
         folder,
         is_linked=joined_path(config.config_path).resolve() == folder.resolve(),
-        is_newer=_is_newer(path, config, settings.containerd_socket),
+        changed=changed_file(settings.containerd_socket, path, config),
     )
-
-
-def _is_newer(path: Path, config: ContainerdConfig, socket: Path) -> bool:
-    """Return whether `config.toml` or a drop-in file has changed since containerd started and created its socket."""
-    drop_ins = config.drop_ins.glob("*.toml") if config.drop_ins else ()
-    started_at = _modified_at(socket)
-    return started_at > 0 and any(_modified_at(file) > started_at for file in (path, *drop_ins))
-
-
-def _modified_at(path: Path) -> float:
-    """Return the file's modification time in seconds since the epoch, or 0 if it cannot be determined."""
-    try:
-        return path.stat().st_mtime
-    except OSError:
-        return 0.0
 
 
 def observe_mirrors(

@@ -1,5 +1,6 @@
 """The settings for mirror files in containerd's configuration, compared with `containerd config dump`."""
 
+import os
 import tomllib
 from contextlib import closing
 from pathlib import Path
@@ -7,22 +8,24 @@ from pathlib import Path
 import pytest
 
 from app.containerd.config import (
+    DEFAULT_MIRROR_FOLDERS,
     USUAL_MIRROR_FOLDER,
     ConfigUnreadable,
     ContainerdConfig,
     ContainerdVersion,
+    changed_file,
     find_content_dir,
     plugin_section,
     read_config,
 )
 from app.containerd.mirrors import install
 from app.containerd.mirrors.install import mirror_folder
-from app.doctor.finding import Severity
-from app.doctor.mirroring import check_config, observe_config
+from app.doctor.finding import Finding, Severity
+from app.doctor.mirroring import check_config, examine_mirroring, observe_config, observe_mirroring
 from app.settings import load_settings
 from tests.containerd.daemon import Containerd
 from tests.containerd.folders import CRI_PLUGIN, IMAGES_PLUGIN, dump_config
-from tests.containerd.releases import Programs, containerd_2, with_each_release
+from tests.containerd.releases import Programs, containerd_1, containerd_2, with_each_release
 
 CRI = 'plugins."io.containerd.grpc.v1.cri".registry'
 IMAGES = 'plugins."io.containerd.cri.v1.images".registry'
@@ -78,6 +81,10 @@ CASES = {
     "an import of another section of the plugin": {
         "config.toml": f'version = 2\nimports = ["FOLDER/d/*.toml"]\n[{CRI}]\n{A}',
         "d/b.toml": 'version = 2\n[plugins."io.containerd.grpc.v1.cri"]\nsandbox_image = "x"\n',
+    },
+    "an import empties the setting": {
+        "config.toml": f'version = 2\nimports = ["FOLDER/d/*.toml"]\n[{CRI}]\n{A}',
+        "d/b.toml": f'version = 2\n[{CRI}]\nconfig_path = ""\n',
     },
     "a relative pattern": {
         "config.toml": f'version = 2\nimports = ["d/*.toml"]\n[{CRI}]\n{A}',
@@ -158,6 +165,97 @@ def test_only_containerd_2_has_a_folder_for_drop_ins(tmp_path: Path) -> None:
     path = write_files(tmp_path, {"config.toml": 'version = 2\nimports = ["FOLDER/conf.d/*.toml"]\n'})
     assert read_config(path, ContainerdVersion(2, 0)).drop_ins == tmp_path / "conf.d"
     assert read_config(path, ContainerdVersion(1, 7)).drop_ins is None
+
+
+IMPORTING = f'version = 2\nimports = ["FOLDER/d/*.toml"]\n[{CRI}]\n{A}'
+
+
+def advice_for(path: Path, version: str, **options: str) -> Finding:
+    settings = load_settings({"containerd_config": str(path), "containerd_socket": "/nonexistent", **options}, {})
+    return check_config(observe_config(settings, version), version)
+
+
+@pytest.mark.system
+def test_advice_beside_a_copy_of_the_section_works(tmp_path: Path) -> None:
+    """NVIDIA's toolkit copies the CRI plugin's section into a drop-in, and containerd 1.x uses only the copy."""
+    programs = containerd_1()
+    copy = f'version = 2\n[plugins."{CRI_PLUGIN}".containerd.runtimes.nvidia]\nruntime_type = "io.containerd.runc.v2"\n'
+    path = write_files(tmp_path, {"config.toml": IMPORTING, "d/99-nvidia.toml": copy, "d/other.toml": "version = 2\n"})
+    version = ".".join(map(str, programs.release))
+    finding = advice_for(path, version, hosts_dir="/etc/a")
+    drop_in = tmp_path / "d/99-nvidia.toml"
+    assert f"set this in {drop_in} " in str(finding.advice)
+
+    drop_in.write_text(copy + "\n".join(finding.lines))
+    dump = tomllib.loads(dump_config(programs.containerd, path).stdout)
+    assert dump["plugins"][CRI_PLUGIN]["registry"]["config_path"] == "/etc/a"
+    assert advice_for(path, version, hosts_dir="/etc/a").verdict is Severity.OK
+
+
+@pytest.mark.parametrize(
+    ("version", "setting"),
+    [
+        *((version, f"[{CRI}]\n{B}") for version in ("1.7.20", "2.1.4", "2.4.3")),
+        *((version, f'[{CRI}]\nconfig_path = ""\n') for version in ("1.7.20", "2.1.4")),
+        *((version, f'[{CRI}.mirrors."a.test"]\nendpoint = ["http://x"]\n') for version in ("1.7.20", "2.4.3")),
+    ],
+)
+def test_finding_names_the_import_that_decides(version: str, setting: str, tmp_path: Path) -> None:
+    files = {"config.toml": IMPORTING, "d/x.toml": f"version = 2\n{setting}", "d/y.toml": "version = 2\n"}
+    finding = advice_for(write_files(tmp_path, files), version, hosts_dir="/etc/a")
+    assert finding.verdict is Severity.FAILED
+    assert str(tmp_path / "d/x.toml") in finding.seen
+    assert "peerd.toml" not in finding.line, "containerd would read that file before x.toml"
+
+
+@pytest.mark.parametrize("main", ["version = 3\n", None], ids=["no imports", "no config.toml"])
+@pytest.mark.parametrize(
+    ("version", "is_read"), [("2.3.8", False), ("2.3.9", True), ("2.4.0", False), ("2.4.3", False), ("2.5.0", True)]
+)
+def test_default_imports(
+    main: str | None, version: str, is_read: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("app.containerd.config.DEFAULT_IMPORTS", f"{tmp_path}/conf.d/*.toml")
+    files = {"conf.d/b.toml": f"version = 3\n[{IMAGES}]\n{B}"} | ({"config.toml": main} if main else {})
+    path = write_files(tmp_path, files)
+    running = ContainerdVersion.parse(version)
+    assert (read_config(path, running).config_path == (Path("/etc/b"),)) is is_read
+    path.write_text("version = 3\nimports = []\n")
+    assert read_config(path, running).config_path == DEFAULT_MIRROR_FOLDERS
+
+
+@pytest.mark.system
+def test_containerd_2_is_asked_for_its_folder(tmp_path: Path) -> None:
+    """peerd sees another file than containerd was started with. A later change to that file waits for a restart."""
+    path = write_files(tmp_path, {"config.toml": f"version = 3\n[{IMAGES}]\n{A}"})
+    os.utime(path, (1, 1))
+    with closing(Containerd(hosts_dir=tmp_path / "real", programs=containerd_2())) as containerd:
+        containerd.start()
+        options = {"containerd_config": str(path), "containerd_socket": str(containerd.socket), "hosts": "a.test"}
+
+        def finding(**more: str) -> str:
+            return examine_mirroring(observe_mirroring(load_settings(options | more, {})))["config_path"][0].seen
+
+        assert mirror_folder(load_settings(options, {})).path == tmp_path / "real"
+        assert finding() == f"containerd reads {tmp_path}/real"
+        assert finding(hosts_dir="/etc/a").startswith(f"containerd's running configuration names {tmp_path}/real, but")
+
+        later = containerd.socket.stat().st_mtime + 1
+        os.utime(path, (later, later))
+        assert mirror_folder(load_settings(options, {})).path == Path("/etc/a")
+        assert finding() == f"{path} has changed since containerd started"
+
+        containerd.stop()
+        assert mirror_folder(load_settings(options, {})).path == Path("/etc/a"), "the report has ended with containerd"
+
+
+def test_changed_import_is_named(tmp_path: Path) -> None:
+    path = write_files(tmp_path, {"config.toml": IMPORTING, "d/b.toml": "version = 2\n", "sock": ""})
+    os.utime(path, (1, 1))
+    os.utime(tmp_path / "sock", (2, 2))
+    assert (
+        changed_file(tmp_path / "sock", path, read_config(path, ContainerdVersion(1, 7, 20))) == tmp_path / "d/b.toml"
+    )
 
 
 def test_ignored_section(tmp_path: Path) -> None:

@@ -153,7 +153,7 @@ FAULTS: dict[str, dict[str, object]] = {
     "the configuration is invalid": {
         "config": replace(CONFIG, config=None, error="/etc/containerd/config.toml cannot be read: Expected '='")
     },
-    "the configuration is newer than containerd's process": {"config": replace(CONFIG, is_newer=True)},
+    "the configuration is newer than containerd's process": {"config": replace(CONFIG, changed=CONFIG.path)},
     "config_path names another folder": {"config": config(config_path=(Path("/etc/a"), Path("/etc/b")))},
     "containerd joins several folders": {
         "config": config(config_path=(CERTS_D, Path("/etc/docker/certs.d")), version=3, is_joined=True),

@@ -6,7 +6,7 @@ from functools import partial
 from os.path import realpath
 from pathlib import Path
 
-from app.containerd.config import DEFAULT_MIRROR_FOLDERS, USUAL_MIRROR_FOLDER, ConfigUnreadable, read_config, release_at
+from app.containerd.config import DEFAULT_MIRROR_FOLDERS, USUAL_MIRROR_FOLDER, ConfigUnreadable, config_at, release_at
 from app.containerd.mirrors import managed_list
 from app.containerd.mirrors.hosts_dir import HostsDir, HostsDirRefused, Outcome
 from app.containerd.mirrors.hosts_toml import node_url
@@ -40,8 +40,9 @@ def search_path(settings: Settings) -> tuple[Path, ...]:
     - If `--hosts-dir` is set and is not among the folders, the result is only `--hosts-dir`.
     - If there are no folders, the result is /etc/containerd/certs.d.
     """
+    socket = settings.containerd_socket
     try:
-        folders = read_config(settings.containerd_config, release_at(settings.containerd_socket)).config_path
+        folders = config_at(socket, settings.containerd_config, release_at(socket)).config_path
     except ConfigUnreadable:
         folders = DEFAULT_MIRROR_FOLDERS
     if settings.hosts_dir is not None and realpath(settings.hosts_dir) not in map(realpath, folders):
