@@ -114,6 +114,15 @@ class ApiServer:
         if (status, event.count) != (409, 1):
             _check(status, reply)
 
+    def refusal_of(self, resource: str, document: Mapping[str, Any]) -> str | None:
+        """Return why the server would refuse to create this object in the pod's namespace, or None if it would not.
+
+        `resource` is a resource of the core API, such as `pods`. The request is a dry run, which stores nothing.
+        """
+        path = f"/api/v1/namespaces/{quote(self._pod.namespace)}/{resource}?dryRun=All"
+        status, reply = self._request("POST", path, document)
+        return reply.message if status >= 300 else None
+
     def zone_of_node(self) -> str | None:
         """Return the zone label of the pod's node, or None if the node has no such label."""
         return self.labels_of_node().get(ZONE_LABEL) or None

@@ -69,7 +69,7 @@ peerd:
     # 0: no such Deployment.
     timeoutSeconds: 300
 
-  # Before an upgrade changes anything, a Job tries the new image and options (docs/upgrading.md#if-the-upgrade-is-refused).
+  # Before an upgrade changes anything, a Job tries the new image, options and pod (docs/upgrading.md#if-the-upgrade-is-refused).
   upgradeCheck:
     # Includes the pull of the image. Must be less than Helm's --timeout (5m). 0: no check.
     timeoutSeconds: 180
@@ -90,6 +90,9 @@ peerd:
     # The pod listener, e.g. 0.0.0.0:5006. It opens the model hubs and `podHosts` to every host in `hubAllow`, without TLS.
     # Empty: only pods on the host's network can use them, at `http`.
     hub: ""
+  # A NodePort Service reserves those ports of `addresses` that are between 30000 and 32767, so that no other Service can take their connections.
+  # true: no such Service. That is safe only if nobody else can create a Service with these ports (docs/policies.md#nodeport-services).
+  skipPortReservation: false
   # --hub-allow: networks whose clients may use `addresses.hub`. Empty: private and loopback ones.
   hubAllow: []
   # --pod-hosts: hosts whose files and public images pods get at `addresses.hub`, e.g. [data.example.com, "*.cdn.example.com"].
@@ -205,7 +208,7 @@ peerd:
 
   # More arguments for `peerd serve`. They override the values above.
   extraArgs: []
-  # More environment variables, e.g. HTTPS_PROXY for upstreams.
+  # More environment variables, e.g. HTTPS_PROXY for upstreams. They replace the chart's variables of the same name.
   extraEnv: []
   extraVolumes: []
   extraVolumeMounts: []
@@ -246,7 +249,7 @@ peerd:
     - operator: Exists
   nodeSelector:
     kubernetes.io/os: linux
-  # The chart adds rules that keep its pods off Fargate and virtual-kubelet nodes.
+  # The chart adds rules that keep its pods off Fargate, EKS Auto Mode and virtual-kubelet nodes.
   affinity: {}
   podAnnotations: {}
   podLabels: {}

@@ -19,6 +19,10 @@ FOREIGN_NODES = {
         LINUX | {"eks.amazonaws.com/compute-type": "fargate"},
         {"key": "eks.amazonaws.com/compute-type", "value": "fargate", "effect": "NoSchedule"},
     ),
+    "auto-mode": (
+        LINUX | {"eks.amazonaws.com/compute-type": "auto"},
+        {"key": "CriticalAddonsOnly", "effect": "NoSchedule"},
+    ),
     "virtual": (
         LINUX | {"type": "virtual-kubelet"},
         {"key": "virtual-kubelet.io/provider", "value": "azure", "effect": "NoSchedule"},

@@ -8,7 +8,7 @@ import pytest
 
 from app.cli import main
 from tests.helm.api_server import ADMINISTRATOR, ApiServer
-from tests.helm.chart import CHART, helm, peerd_of, render
+from tests.helm.chart import CHART, PRODUCTION_FILE, helm, peerd_of, render
 
 
 def notes(api: ApiServer, folder: Path, *arguments: str) -> str:
@@ -25,17 +25,21 @@ def test_default_values(api: ApiServer, tmp_path: Path) -> None:
     for wanted in (
         "THE IMAGE is peerd:local",
         "kubectl -n peerd-ns rollout status daemonset,deployment -l app=peerd",
-        "http://127.0.0.1:30000/blobs",
         "5005 and 5002 (TCP), 5003 (TCP and UDP)",
         "Mirrored registries: mcr.microsoft.com ghcr.io docker.io",
-        "  - https://public.ecr.aws\n  - _default\n",
-        "port-forward daemonset/peerd 30000",
     ):
         assert wanted in printed
     assert "DISK PRESSURE" not in printed
     named = re.findall(r" -- peerd (\w+)", printed)
-    assert set(named) == {"doctor", "selftest", "status"}
+    assert set(named) == {"selftest", "status"}
     assert all(main.get_command(click.Context(main), name) for name in named)
+
+
+@pytest.mark.parametrize("values", [(), ("--values", str(PRODUCTION_FILE))], ids=["defaults", "production"])
+def test_notes_fit_on_one_screen(values: tuple[str, ...], api: ApiServer, tmp_path: Path) -> None:
+    lines = notes(api, tmp_path, *values).splitlines()
+    assert len(lines) <= 24
+    assert max(map(len, lines)) <= 120
 
 
 def test_without_priority(api: ApiServer, tmp_path: Path) -> None:

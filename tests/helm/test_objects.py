@@ -114,11 +114,27 @@ class TestPod:
         assert (request["path"], request["port"]) == ("/healthz", int(port))
         assert request.get("host") == (None if host in ("0.0.0.0", "[::]") else host)
         assert container["startupProbe"]["exec"]["command"][-2:] == [host.strip("[]"), port]
-        (service,) = (one for one in documents if one["kind"] == "Service")
+        (service,) = (one for one in documents if one["metadata"]["name"].endswith("-members"))
         assert service["spec"]["clusterIP"] == "None"
         assert service["spec"]["publishNotReadyAddresses"] is True
         found = {(one["name"], one.get("protocol", "TCP")): one["port"] for one in service["spec"]["ports"]}
         assert found == expected_ports
+
+    @WITH_ALL_VALUES
+    def test_node_ports_are_reserved_without_traffic(self, values: str, rendered: Rendered) -> None:
+        documents = rendered(values)
+        addresses = [value for name, value in environment(documents).items() if name.endswith(("_ADDR", "_BIND"))]
+        ports = {int(address.rpartition(":")[2]) for address in addresses}
+        (service,) = (one for one in documents if one["metadata"]["name"].endswith("-port-reservation"))
+        reserved = {(one["nodePort"], one["protocol"]) for one in service["spec"]["ports"]}
+        assert reserved == {(port, "UDP") for port in ports if 30000 <= port <= 32767}
+        assert "selector" not in service["spec"]
+        assert service["metadata"]["labels"]["service.kubernetes.io/service-proxy-name"] == "none"
+
+    @pytest.mark.parametrize("value", ["peerd.addresses.http=127.0.0.1:29999", "peerd.skipPortReservation=true"])
+    def test_without_port_reservation(self, value: str) -> None:
+        documents = render(None, f"--set={value}")
+        assert [one["metadata"]["name"] for one in documents if one["kind"] == "Service"] == ["peerd-members"]
 
     @WITH_ALL_VALUES
     def test_rolling_update_strategy(self, values: str, rendered: Rendered) -> None:

@@ -155,12 +155,12 @@ def test_notes_advise_values_that_end_their_warnings(
     notes = installation.notes(api)
     assert "helm upgrade" not in notes
     advice = [paragraph for paragraph in notes.split("\n\n") if paragraph.startswith(first_line)]
-    assert len(advice) == 3
+    assert len(advice) == 2
     for text in advice:
         installation.set(text)
     assert f"\n{first_line}" not in installation.notes(api)
     after = installation.objects()
     options = environment(after)
-    assert options["PEERD_HOSTS"] == "docker.io http://plain.test:5000 _default"
+    assert peerd_of(after)["spec"]["template"]["spec"]["priorityClassName"] == "system-node-critical"
     assert options["PEERD_SERF_BIND"] == "[::]:5003"
     assert serve_of(after)["image"] == IMAGE

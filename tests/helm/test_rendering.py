@@ -24,6 +24,7 @@ from tests.helm.chart import (
     helm,
     peerd_of,
     pod_specs,
+    refusal,
     render,
     serve_of,
     volumes,
@@ -147,18 +148,33 @@ def test_values_replace_defaults_of_chart() -> None:
 
 
 def test_variable_extends_value_of_chart() -> None:
-    """Kubernetes replaces `$(NAME)` with the value of an earlier variable."""
     variable = {"name": "PEERD_HOSTS", "value": "$(PEERD_HOSTS) quay.io"}
-    variables = serve_of(render({"peerd": {"hosts": "ghcr.io", "extraEnv": [variable]}}))["env"]
-    found = [one["value"] for one in variables if one["name"] == variable["name"]]
-    assert found == ["ghcr.io", "$(PEERD_HOSTS) quay.io"]
+    pod = peerd_of(render({"peerd": {"hosts": "ghcr.io", "extraEnv": [variable]}}))["spec"]["template"]["spec"]
+    found = [one["value"] for each in containers(pod) for one in each["env"] if one["name"] == variable["name"]]
+    assert found == ["ghcr.io quay.io"] * 2
 
 
-def test_variable_replaces_value_of_each_node() -> None:
-    """Of two variables with one name, Kubernetes uses the last."""
-    variable = {"name": "PEERD_ADVERTISE_HOST", "valueFrom": {"fieldRef": {"fieldPath": "status.podIP"}}}
-    variables = serve_of(render({"peerd": {"extraEnv": [variable]}}))["env"]
-    assert [one for one in variables if one["name"] == variable["name"]][-1] == variable
+def test_variable_cannot_extend_value_of_each_node() -> None:
+    variable = {"name": "PEERD_NODE_NAME", "value": "$(PEERD_NODE_NAME)-a"}
+    assert "cannot extend PEERD_NODE_NAME" in refusal({"peerd": {"extraEnv": [variable]}})
+
+
+def test_no_container_has_two_variables_of_one_name(rendered: Rendered) -> None:
+    names = [one["name"] for one in serve_of(rendered("defaults"))["env"]] + ["MINE"]
+    variables = [{"name": name, "value": value} for value in ("first", "last") for name in names]
+    documents = render({"peerd": {"extraEnv": variables, "startupTaint": {"key": "new"}}}, "--is-upgrade")
+    assert {environment(documents)[name] for name in names} == {"last"}
+    for _, pod in pod_specs(documents):
+        for container in containers(pod):
+            found = [one["name"] for one in container.get("env", [])]
+            assert len(found) == len(set(found))
+
+
+def test_certificate_follows_a_replaced_node_name(tmp_path: Path) -> None:
+    variable = {"name": "PEERD_NODE_NAME", "value": "mine"}
+    documents = render({"peerd": {"extraEnv": [variable]}})
+    assert variable in peerd_of(documents)["spec"]["template"]["spec"]["initContainers"][0]["env"]
+    assert environment_in(tmp_path, documents)["PEERD_TLS_CERT"] == f"{tmp_path}/tls/mine.crt"
 
 
 def test_helm_lint() -> None:

@@ -1,4 +1,4 @@
-"""Which upgrades the chart checks first, and what that check refuses. tests/e2e runs it on a cluster."""
+"""Which upgrades the chart checks first, and what that check refuses. test_real_cluster.py has its dry run."""
 
 import os
 import sys
@@ -39,6 +39,9 @@ def check_of(api: ApiServer, folder: Path, values: dict[str, Any]) -> Document |
         pytest.param({"image": {"pullSecrets": ["other"]}}, True, id="pull secret"),
         pytest.param({"hubAllow": ["10.0.0.0/8"]}, True, id="option"),
         pytest.param({"extraArgs": ["--no-prefetch"]}, True, id="argument"),
+        pytest.param({"podSecurityContext": {"fsGroup": 1}}, True, id="pod"),
+        pytest.param({"podLabels": {"team": "a"}}, True, id="label"),
+        pytest.param({"tolerations": []}, False, id="nodes"),
         pytest.param({"keep": ["alpine:3"]}, False, id="keep list"),
         pytest.param(NEW_IMAGE | {"nodeSelector": {"peerd": "off"}}, False, id="emergency switch"),
         pytest.param({"image": {"ref": "peerd:earlier"}}, False, id="reverted commit"),
@@ -64,9 +67,19 @@ def test_check_needs_nothing_that_the_upgrade_creates(api: ApiServer, tmp_path: 
     values = {"serviceAccount": {"name": "new"}, "upstream": {"credentialsSecret": "new"}, "extraEnv": [proxy]}
     pod = check_of(api, tmp_path, values)
     assert pod is not None
-    assert pod["serviceAccountName"] == "peerd"
     assert not pod.keys() & {"volumes", "priorityClassName"}
-    assert pod["containers"][0]["env"][-1]["valueFrom"]["secretKeyRef"]["optional"] is True
+    *_, variable, dry_run = pod["containers"][0]["env"]
+    assert variable["valueFrom"]["secretKeyRef"]["optional"] is True
+    tried = preflight.DryRun.model_validate_json(dry_run["value"]).pod["spec"]
+    assert (tried["serviceAccountName"], tried["priorityClassName"]) == ("peerd", None)
+
+
+def test_check_has_the_pull_secrets_of_peerds_account(api: ApiServer, tmp_path: Path) -> None:
+    roll_out(api, {})
+    api.store(only(render(), "ServiceAccount", "peerd"), imagePullSecrets=[{"name": "mine"}])
+    pod = check_of(api, tmp_path, NEW_IMAGE)
+    assert pod is not None
+    assert pod["imagePullSecrets"] == [{"name": "mine"}]
 
 
 @pytest.mark.parametrize(("rule", "cpu"), [("default", "0"), ("min", "100m"), ("maxLimitRequestRatio", "100m")])
@@ -102,7 +115,7 @@ def test_command(values: dict[str, Any], error: str, tmp_path: Path) -> None:
     job = only(documents, "Job", JOB)
     kubernetes_validate.validate(job, kubernetes_validate.latest_version(), strict=True)
     (container,) = job["spec"]["template"]["spec"]["containers"]
-    assert container["env"] == serve_of(documents)["env"]
+    assert container["env"][:-1] == serve_of(documents)["env"]
     variables = environment(documents) | {"PATH": f"{Path(sys.executable).parent}:{os.defpath}"}
     run = completed([*container["command"], *container["args"]], env=variables, cwd=tmp_path, timeout=120)
     assert bool(run.returncode) == bool(error), run.stderr

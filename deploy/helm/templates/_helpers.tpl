@@ -169,10 +169,13 @@ Helm deletes what an upgrade leaves out.
 {{- end -}}
 {{- end }}
 
-{{/* The labels of nodes that run no DaemonSets and have no host network, as YAML: EKS's Fargate, and virtual nodes such as those of AKS. */}}
-{{- define "peerd.virtualNodeLabels" -}}
-eks.amazonaws.com/compute-type: fargate
-type: virtual-kubelet
+{{/*
+The labels of nodes on which peerd cannot work, with their values, as YAML. EKS's Fargate and virtual nodes, such as those of AKS, run no
+DaemonSets and have no host network. On the nodes of EKS Auto Mode, nobody can give containerd a mirror.
+*/}}
+{{- define "peerd.unsupportedNodeLabels" -}}
+eks.amazonaws.com/compute-type: [fargate, auto]
+type: [virtual-kubelet]
 {{- end }}
 
 {{/*
@@ -184,14 +187,14 @@ pods select, so an untainted Windows node does not count. The values keep the re
 {{- $isTalos := false -}}
 {{- $taints := dict -}}
 {{- $selector := include "peerd.selectorWithoutSwitch" .Values.peerd | fromYaml -}}
-{{- $virtual := include "peerd.virtualNodeLabels" . | fromYaml -}}
+{{- $unsupported := include "peerd.unsupportedNodeLabels" . | fromYaml -}}
 {{- $nodes := lookup "v1" "Node" "" "" -}}
 {{- $allAreTainted := not (empty $nodes.items) -}}
 {{- range $nodes.items | default list -}}
 {{- $labels := .metadata.labels | default dict -}}
 {{- $isSelected := true -}}
 {{- range $name, $value := $selector }}{{ if ne (get $labels $name) $value }}{{ $isSelected = false }}{{ end }}{{ end -}}
-{{- range $name, $value := $virtual }}{{ if eq (get $labels $name) $value }}{{ $isSelected = false }}{{ end }}{{ end -}}
+{{- range $name, $values := $unsupported }}{{ if has (get $labels $name) $values }}{{ $isSelected = false }}{{ end }}{{ end -}}
 {{- if and $isSelected (not (dig "spec" "taints" list .)) }}{{ $allAreTainted = false }}{{ end -}}
 {{- if hasPrefix "Talos" (dig "status" "nodeInfo" "osImage" "" .) }}{{ $isTalos = true }}{{ end -}}
 {{- range dig "spec" "taints" list . }}{{ $_ := set $taints .key true }}{{ end -}}
@@ -409,6 +412,35 @@ seccompProfile:
 {{- end }}
 
 {{/*
+A list of variables as YAML, with one variable of each name: of those in the given list, the last one. Helm 4 and Flux reject a duplicate name.
+
+Kubernetes replaces `$(NAME)` with the value of an earlier variable. So `$(NAME) more` extends the value that it replaces, and variables that
+refer to a replaced variable move behind the new one.
+*/}}
+{{- define "peerd.uniqueVariables" -}}
+{{- $unique := list }}
+{{- range $new := deepCopy . }}
+{{- $reference := printf "$(%s)" $new.name }}
+{{- $others := list }}
+{{- $dependents := list }}
+{{- range $unique }}
+{{- if eq .name $new.name }}
+{{- if contains $reference ($new.value | default "") }}
+{{- if .valueFrom }}{{ fail (printf "peerd.extraEnv cannot extend %s, whose value is known only in the pod: set the whole value" .name) }}{{ end }}
+{{- $_ := set $new "value" (replace $reference (.value | default "") $new.value) }}
+{{- end }}
+{{- else if contains $reference (.value | default "") }}
+{{- $dependents = append $dependents . }}
+{{- else }}
+{{- $others = append $others . }}
+{{- end }}
+{{- end }}
+{{- $unique = concat $others (list $new) $dependents }}
+{{- end }}
+{{- toYaml $unique }}
+{{- end }}
+
+{{/*
 Options of `peerd serve`, as environment variables, so that they also apply to `kubectl exec … peerd doctor` and other commands.
 Empty ones are omitted.
 */}}
@@ -498,10 +530,6 @@ Empty ones are omitted.
 {{- $_ := merge $options (dict "PEERD_CREDENTIAL_PROVIDER_CONFIG" .config "PEERD_CREDENTIAL_PROVIDER_BIN_DIR" .binDir) -}}
 {{- end -}}
 {{- if $p.upstream.caConfigMap }}{{ $_ := set $options "PEERD_UPSTREAM_CA" "/run/peerd/upstream/ca.crt" }}{{ end -}}
-{{- /* Kubernetes may drop both variables of a duplicate name at a later upgrade. But `$(NAME) more` extends the chart's own value. */}}
-{{- range $p.extraEnv }}
-{{- if not (contains (printf "$(%s)" .name) (toString .value)) }}{{ $_ := unset $options .name }}{{ end -}}
-{{- end -}}
 {{- range $name := keys $options | sortAlpha }}
 {{- $value := get $options $name }}
 {{- if not (or (kindIs "invalid" $value) (eq (toString $value) "")) }}
@@ -531,7 +559,7 @@ tolerations:
   {{- toYaml . | nindent 2 }}
 {{- end }}
 affinity:
-  {{- include "peerd.withoutVirtualNodes" (.affinity | default dict) | nindent 2 }}
+  {{- include "peerd.withoutUnsupportedNodes" (.affinity | default dict) | nindent 2 }}
 {{- with .priorityClassName }}
 priorityClassName: {{ . | quote }}
 {{- end }}
@@ -547,13 +575,13 @@ priorityClassName: {{ . | quote }}
 {{- end }}
 
 {{/*
-This affinity, changed so that it excludes virtual nodes, as YAML. A node has to match only one of the required terms, so each term gets the
+This affinity, changed so that it excludes unsupported nodes, as YAML. A node has to match only one of the required terms, so each term gets the
 exclusion. An empty term matches no node, and stays empty.
 */}}
-{{- define "peerd.withoutVirtualNodes" -}}
+{{- define "peerd.withoutUnsupportedNodes" -}}
 {{- $exclusion := list }}
-{{- range $name, $value := include "peerd.virtualNodeLabels" . | fromYaml }}
-{{- $exclusion = append $exclusion (dict "key" $name "operator" "NotIn" "values" (list $value)) }}
+{{- range $name, $values := include "peerd.unsupportedNodeLabels" . | fromYaml }}
+{{- $exclusion = append $exclusion (dict "key" $name "operator" "NotIn" "values" $values) }}
 {{- end }}
 {{- $affinity := deepCopy . }}
 {{- $ofNodes := $affinity.nodeAffinity | default dict }}

@@ -32,9 +32,10 @@ spec:
   template:
     {{- include "peerd.podTemplate" . | trim | nindent 4 }}
 
-{{- /* Identifies what the pods run, but not on which nodes. upgrade-check.yaml checks each configuration once. */}}
+{{- /* Identifies the pods, but not their nodes. upgrade-check.yaml checks each configuration once. */}}
 {{- define "peerd.configurationChecksum" -}}
-{{ pick (include "peerd.podTemplate" . | fromYaml).spec "containers" "imagePullSecrets" | toJson | sha256sum }}
+{{- $pod := include "peerd.podTemplate" . | fromYaml -}}
+{{ list $pod.metadata (omit $pod.spec "nodeSelector" "affinity" "tolerations") | toJson | sha256sum }}
 {{- end }}
 
 {{- define "peerd.podTemplate" }}
@@ -48,7 +49,7 @@ spec:
 {{- $restoresMirrors := and (not $writesMirrors) $containerd.config }}
 {{- $ownFolder := and $writesMirrors (include "peerd.ownMirrorFolder" .) }}
 {{- $podLabels := include "peerd.merged" (dict "chart" (include "peerd.podLabels" .) "user" $p.commonLabels) }}
-{{- $address := include "peerd.host" $p.addresses.http | default "127.0.0.1" }}
+{{- $extraEnv := $p.extraEnv | default list }}
 metadata:
   labels:
     {{- include "peerd.merged" (dict "chart" $podLabels "user" $p.podLabels) | nindent 4 }}
@@ -105,15 +106,15 @@ spec:
         - --ca-out=/run/peerd/tls/ca/ca.crt
         {{- end }}
       env:
-        {{- include "peerd.nodeEnv" . | nindent 8 }}
+        {{- $names := list "PEERD_NODE_NAME" }}
         {{- if $writesMirrors }}
-        {{- $mirrorOptions := list "PEERD_HOSTS" "PEERD_HOSTS_DIR" "PEERD_CONTAINERD_CONFIG" "PEERD_CONTAINERD_SOCKET" "PEERD_HTTP_ADDR" "PEERD_REGISTRY" }}
-        {{- range concat (include "peerd.options" . | fromYamlArray) ($p.extraEnv | default list) }}
-        {{- if has .name $mirrorOptions }}
-        {{- list . | toYaml | nindent 8 }}
+        {{- $names = concat $names (list "PEERD_HOSTS" "PEERD_HOSTS_DIR" "PEERD_CONTAINERD_CONFIG" "PEERD_CONTAINERD_SOCKET" "PEERD_HTTP_ADDR" "PEERD_REGISTRY") }}
         {{- end }}
+        {{- $variables := include "peerd.nodeEnv" . | fromYamlArray }}
+        {{- range concat (include "peerd.options" . | fromYamlArray) $extraEnv }}
+        {{- if has .name $names }}{{ $variables = append $variables . }}{{ end }}
         {{- end }}
-        {{- end }}
+        {{- include "peerd.uniqueVariables" $variables | nindent 8 }}
       {{- with $p.resources }}
       resources:
         {{- toYaml . | nindent 8 }}
@@ -159,37 +160,7 @@ spec:
         - {{ . | quote }}
         {{- end }}
       env:
-        {{- include "peerd.nodeEnv" . | nindent 8 }}
-        # The pod that events are about. Its host name is that of the node.
-        - name: POD_NAME
-          valueFrom:
-            fieldRef:
-              fieldPath: metadata.name
-        - name: POD_UID
-          valueFrom:
-            fieldRef:
-              fieldPath: metadata.uid
-        - name: POD_NAMESPACE
-          valueFrom:
-            fieldRef:
-              fieldPath: metadata.namespace
-        # A new machine cannot help pulling this one before peerd runs.
-        - name: POD_IMAGE
-          value: {{ include "peerd.image" . | quote }}
-        # For advice that names Helm values.
-        - name: HELM_RELEASE_NAME
-          value: {{ .Release.Name | quote }}
-        - name: HELM_RELEASE_NAMESPACE
-          value: {{ .Release.Namespace | quote }}
-        - name: HELM_VALUES_PATH
-          value: {{ include "peerd.valuesPath" . | quote }}
-        # The node for `kubectl exec … peerd status` and similar commands.
-        - name: PEERD_NODE
-          value: http://{{ ternary (printf "[%s]" $address) $address (contains ":" $address) }}:{{ include "peerd.port" $p.addresses.http }}
-        {{- include "peerd.options" . | trim | nindent 8 }}
-        {{- with $p.extraEnv }}
-        {{- toYaml . | nindent 8 }}
-        {{- end }}
+        {{- include "peerd.uniqueVariables" (concat (include "peerd.serveEnv" . | fromYamlArray) $extraEnv) | nindent 8 }}
       # The pod is ready as soon as this returns. There is no readiness probe: no Service depends on it, and it would fail, with a
       # warning event, whenever a pod ends.
       startupProbe:
@@ -352,6 +323,40 @@ spec:
     {{- with $p.extraVolumes }}
     {{- toYaml . | nindent 4 }}
     {{- end }}
+{{- end }}
+
+{{/* The chart's own variables for `peerd serve`. */}}
+{{- define "peerd.serveEnv" -}}
+{{- $p := .Values.peerd }}
+{{- $address := include "peerd.host" $p.addresses.http | default "127.0.0.1" }}
+{{ include "peerd.nodeEnv" . }}
+# The pod that events are about. Its host name is that of the node.
+- name: POD_NAME
+  valueFrom:
+    fieldRef:
+      fieldPath: metadata.name
+- name: POD_UID
+  valueFrom:
+    fieldRef:
+      fieldPath: metadata.uid
+- name: POD_NAMESPACE
+  valueFrom:
+    fieldRef:
+      fieldPath: metadata.namespace
+# A new machine cannot help pulling this one before peerd runs.
+- name: POD_IMAGE
+  value: {{ include "peerd.image" . | quote }}
+# For advice that names Helm values.
+- name: HELM_RELEASE_NAME
+  value: {{ .Release.Name | quote }}
+- name: HELM_RELEASE_NAMESPACE
+  value: {{ .Release.Namespace | quote }}
+- name: HELM_VALUES_PATH
+  value: {{ include "peerd.valuesPath" . | quote }}
+# The node for `kubectl exec … peerd status` and similar commands.
+- name: PEERD_NODE
+  value: http://{{ ternary (printf "[%s]" $address) $address (contains ":" $address) }}:{{ include "peerd.port" $p.addresses.http }}
+{{ include "peerd.options" . | trim }}
 {{- end }}
 
 {{- define "peerd.podLabels" -}}

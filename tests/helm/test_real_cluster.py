@@ -1,0 +1,164 @@
+"""What Kubernetes' own API server makes of the chart: its port reservation, and upgrades that it would refuse."""
+
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from tests.helm.chart import Document, helm_program
+from tests.helm.real_cluster import CHECK, HelmRelease, running_control_plane
+from tests.kubernetes.kube_apiserver import KubeApiserver
+from tests.support.conda_programs import conda_folder
+from tests.support.releases import RELEASES
+from tests.support.waiting import wait_until
+
+pytestmark = [pytest.mark.system, pytest.mark.timeout(600)]
+
+*_, LAST_RELEASE = RELEASES.values()
+WITH_EACH_HELM = pytest.mark.parametrize("release", ["Helm 3", "Helm 4"], indirect=True)
+PRODUCTION_CPU = "--set=peerd.resources.requests.cpu=750m"
+
+
+@pytest.fixture(scope="module")
+def control_plane(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[KubeApiserver, Path]]:
+    folder = tmp_path_factory.mktemp("control-plane")
+    with running_control_plane(folder) as api:
+        yield api, folder
+
+
+@pytest.fixture
+def release(request: pytest.FixtureRequest, control_plane: tuple[KubeApiserver, Path]) -> Iterator[HelmRelease]:
+    """Not installed yet. It uses Helm 4, which applies objects on the server as Flux does, unless a test chooses."""
+    program = helm_program() if getattr(request, "param", "") == "Helm 3" else conda_folder("helm") / "helm"
+    release = HelmRelease(*control_plane, program)
+    yield release
+    release.helm("uninstall", "peerd", "--no-hooks", "--ignore-not-found").check_returncode()
+    release.kubectl("delete", "services", "--all").check_returncode()
+
+
+def company(kind: str, spec: Document, version: str = "v1") -> Document:
+    return {"apiVersion": version, "kind": kind, "metadata": {"name": "company"}, "spec": spec}
+
+
+def service_at(node_port: int) -> Document:
+    return company("Service", {"type": "NodePort", "ports": [{"port": 80, "nodePort": node_port}]})
+
+
+def is_free(release: HelmRelease, node_port: int) -> bool:
+    """Whether another Service can get the port. A dry run would not allocate it."""
+    run = release.create(service_at(node_port))
+    assert run.returncode == 0 or "provided port is already allocated" in run.stderr, run.stderr
+    release.kubectl("delete", "service", "company", "--ignore-not-found").check_returncode()
+    return run.returncode == 0
+
+
+def add_quota(release: HelmRelease, hard: dict[str, str]) -> None:
+    release.create(company("ResourceQuota", {"hard": hard})).check_returncode()
+    wait_until(lambda: all("used" in one["status"] for one in release.objects("quota")), "it applies", seconds=120)
+
+
+class TestPortReservation:
+    @WITH_EACH_HELM
+    def test_from_the_upgrade_until_the_rollback(self, release: HelmRelease) -> None:
+        release.install_and_start(chart=LAST_RELEASE.tree / "deploy/helm")
+        succeeded, printed = release.upgrade()
+        assert succeeded, printed
+        assert not is_free(release, 30000)
+        release.helm("rollback", "peerd").check_returncode()
+        assert is_free(release, 30000)
+
+    def test_follows_the_addresses_until_the_uninstall(self, release: HelmRelease) -> None:
+        release.install().check_returncode()
+        assert not is_free(release, 30000)
+        succeeded, printed = release.upgrade("--set=peerd.addresses.http=[::1]:32767,peerd.addresses.hub=[::]:30001")
+        assert succeeded, printed
+        assert [is_free(release, port) for port in (30000, 30001, 32767)] == [True, False, False]
+        release.helm("uninstall", "peerd", "--no-hooks").check_returncode()
+        assert is_free(release, 30001)
+
+    def test_port_is_taken(self, release: HelmRelease) -> None:
+        release.create(service_at(30000)).check_returncode()
+        refusal = release.install().stderr
+        assert f"the Service {release.namespace}/company has the node port 30000" in refusal
+        assert "set peerd.addresses.http to a port below 30000" in refusal
+        release.install("--set=peerd.addresses.http=127.0.0.1:5000").check_returncode()
+
+    @pytest.mark.parametrize("resource", ["services.nodeports", "count/services"])
+    def test_quota_forbids_it(self, resource: str, release: HelmRelease) -> None:
+        add_quota(release, {resource: "0"})
+        refusal = release.install().stderr
+        assert f"Raise its {resource} by 1" in refusal
+        assert "peerd.skipPortReservation=true" in refusal
+
+    def test_quota_has_just_enough_room(self, release: HelmRelease) -> None:
+        add_quota(release, {"services.nodeports": "1", "services": "1k"})
+        release.install().check_returncode()
+        succeeded, printed = release.upgrade("--set=peerd.addresses.http=127.0.0.1:30001")
+        assert succeeded, printed
+
+    def test_policy_forbids_it(self, release: HelmRelease) -> None:
+        release.install_and_start(chart=LAST_RELEASE.tree / "deploy/helm")
+        rule = {"apiGroups": [""], "apiVersions": ["v1"], "resources": ["services"], "operations": ["CREATE"]}
+        expression = f"object.spec.type != 'NodePort' || request.namespace != '{release.namespace}'"
+        policy = {"matchConstraints": {"resourceRules": [rule]}, "validations": [{"expression": expression}]}
+        for kind, spec in (("", policy), ("Binding", {"policyName": "company", "validationActions": ["Deny"]})):
+            document = company(f"ValidatingAdmissionPolicy{kind}", spec, "admissionregistration.k8s.io/v1")
+            release.create(document).check_returncode()
+        wait_until(lambda: release.create(service_at(30080), "--dry-run=server").returncode, "it applies", seconds=120)
+        before = release.pods()
+
+        succeeded, printed = release.upgrade()
+        assert not succeeded
+        assert "ValidatingAdmissionPolicy 'company'" in printed
+        assert "peerd.skipPortReservation=true" in printed
+        assert release.pods() == before
+        succeeded, printed = release.upgrade("--set=peerd.skipPortReservation=true")
+        assert succeeded, printed
+
+
+class TestUpgradeCheck:
+    @WITH_EACH_HELM
+    def test_refused_pod_stops_no_node_and_leaves_nothing(self, release: HelmRelease) -> None:
+        limits = {"limits": [{"type": "Container", "default": {"cpu": "500m"}}]}
+        release.create(company("LimitRange", limits)).check_returncode()
+        release.install_and_start()
+        before = release.pods()
+
+        succeeded, printed = release.upgrade(PRODUCTION_CPU)
+        assert not succeeded
+        assert "must be less than or equal to cpu limit of 500m" in printed
+        assert "peerd.resources" in printed
+        assert release.pods() == before
+
+        def leftovers() -> list[str]:
+            names = (one["metadata"]["name"] for one in release.objects("pods,jobs,serviceaccounts,roles,rolebindings"))
+            return [name for name in names if name.startswith(CHECK)]
+
+        assert leftovers()
+        assert release.upgrade() == (True, ""), "the running values need no check"
+        wait_until(lambda: not leftovers(), "nothing is left of the check", seconds=120)
+
+        succeeded, printed = release.upgrade(PRODUCTION_CPU, "--set=peerd.resources.limits.cpu=2")
+        assert succeeded, printed
+
+    def test_missing_priority_class(self, release: HelmRelease) -> None:
+        release.install_and_start()
+        succeeded, printed = release.upgrade("--set=peerd.priorityClassName=misspelt")
+        assert not succeeded
+        assert "no PriorityClass with name misspelt" in printed
+
+    def test_full_quota_refuses_only_a_pod_that_needs_more(self, release: HelmRelease) -> None:
+        release.install_and_start()
+        add_quota(release, {"requests.cpu": "100m"})
+        for more in (PRODUCTION_CPU, "--set=peerd.takeOver=true"):
+            succeeded, printed = release.upgrade(more)
+            assert not succeeded
+            assert "exceeded quota: company" in printed
+        succeeded, printed = release.upgrade("--set=peerd.resources.requests.memory=0.2Gi")
+        assert succeeded, printed
+
+
+def test_server_accepts_variables_that_replace_the_charts(release: HelmRelease) -> None:
+    variables = '[{"name": "PEERD_ADVERTISE_HOST", "value": "10.0.0.7"}, {"name": "PEERD_NODE_NAME", "value": "a"}]'
+    run = release.install(f"--set-json=peerd.extraEnv={variables}")
+    assert run.returncode == 0, run.stderr
