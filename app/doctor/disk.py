@@ -1,7 +1,7 @@
 """Checks whether the cache's disk is usable.
 
 `peerd doctor` calls `check_disk`, whose finding includes the free and the used space. A running node calls
-`read_only_fault` and `space_fault`, whose findings have no such figures.
+`read_only_fault`, `space_fault` and `size_fault`, whose findings have no such figures.
 """
 
 import os
@@ -19,6 +19,7 @@ from app.settings import Settings
 _FREE_BYTES_MIN = 1 << 30
 
 _OTHER_FOLDER = "set --cache-dir to a directory on a local disk that peerd can write to"
+_MORE_ROOM = "give the cache more disk space, or set a smaller --cache-size"
 _FULL = failed("disk", "the cache disk is full", "free some space, or set a smaller --cache-size")
 _NO_ROOM = warning(
     "disk",
@@ -75,6 +76,16 @@ def space_fault(free_bytes: int, capacity_bytes: int, quota_bytes: int) -> Findi
     return _NO_ROOM if capacity_bytes <= 0 else None
 
 
+def size_fault(disk_bytes: int, min_free_bytes: int, quota_bytes: int) -> Finding | None:
+    """Return a finding if `--cache-size` would not fit even on the empty disk, and otherwise None.
+
+    Space that other programs use does not count, because it comes and goes, and the cache adapts to it.
+    """
+    if quota_bytes <= disk_bytes - min_free_bytes:
+        return None
+    return warning("disk", f"the disk is too small for a cache of {size_text(quota_bytes)}", _MORE_ROOM)
+
+
 def _check_space(folder: Path, free_bytes: int, used_bytes: int, quota_bytes: int, min_free_bytes: int) -> Finding:
     """Check that the disk has enough space for the cache to grow to `quota_bytes` (`--cache-size`)."""
     used = f"{size_text(used_bytes)} of {size_text(quota_bytes)}"
@@ -89,5 +100,4 @@ def _check_space(folder: Path, free_bytes: int, used_bytes: int, quota_bytes: in
         summary += f" and leaves {size_text(min_free_bytes)} free"
     if fault:
         return replace(fault, seen=summary)
-    advice = f"free some space, or set a smaller --cache-size: the cache cannot grow beyond {size_text(capacity)}"
-    return warning("disk", summary, advice)
+    return warning("disk", f"{summary}, so it cannot grow beyond {size_text(capacity)}", _MORE_ROOM)

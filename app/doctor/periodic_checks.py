@@ -9,7 +9,7 @@ from functools import partial
 
 from app.cache.chunk_cache import ChunkCache
 from app.doctor.certificate import check_certificate
-from app.doctor.disk import REFUSES_CHUNKS, read_only_fault, space_fault
+from app.doctor.disk import REFUSES_CHUNKS, read_only_fault, size_fault, space_fault
 from app.doctor.finding import Finding, Severity
 from app.doctor.mirroring_watch import RunInThread
 from app.doctor.overlaybd import USUAL_CONFIG, check_overlaybd
@@ -74,6 +74,7 @@ class PeriodicChecks:
             faults = (
                 await self._in_thread(partial(read_only_fault, self._settings.cache_dir)),
                 space_fault(capacity.disk.free, capacity.spare, self._cache.quota),
+                size_fault(capacity.disk.size, capacity.min_free, self._cache.quota),
                 REFUSES_CHUNKS if clock() - refused_at < REFUSAL_SECONDS else None,
             )
             self.disk = sorted(filter(None, faults), key=lambda one: one.verdict is not Severity.FAILED)[:1]

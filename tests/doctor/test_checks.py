@@ -105,6 +105,14 @@ def test_fault_that_the_node_reports_too_is_shown_once() -> None:
     assert [line for line in lines if "disk: " in line] == [*GOLDEN["the disk is full"], str(disk.REFUSES_CHUNKS)]
 
 
+def test_small_disk_is_shown_once() -> None:
+    found = disk.size_fault(6 << 30, 0, 10 << 30)
+    assert found is not None
+    lines = report(disk={"free_bytes": 5 << 30}, observed=SimpleNamespace(findings=[found.to_api([])], remedy=None))
+    (line,) = (line for line in lines if "disk: " in line)
+    assert "cannot grow beyond" in line
+
+
 def test_metric_has_all_reasons() -> None:
     assert tuple(examine_mirroring(MIRRORING)) == MIRROR_FAULTS
 

@@ -111,7 +111,7 @@ def test_other_program_and_closed_port_are_distinguished() -> None:
 def test_disk_space_is_read_without_a_cache_folder(tmp_path: Path) -> None:
     seen = check_disk(settings(cache_dir=tmp_path / "a" / "b", cache_size="1000TiB"), None).seen
     reserve = size_text(shutil.disk_usage(tmp_path).total * 16 // 100)
-    assert seen.endswith(f"GiB free on its disk; the cache uses 0.0 MiB of 1024000.0 GiB and leaves {reserve} free")
+    assert f"GiB free on its disk; the cache uses 0.0 MiB of 1024000.0 GiB and leaves {reserve} free" in seen
 
 
 def cache_status(folder: Path) -> Cache:

@@ -23,8 +23,8 @@ async def at_once(function: Callable[[], Any]) -> Any:
     return function()
 
 
-def node(free: int = 50 * GIB, spare: int = 40 * GIB, refused: int = 0) -> PeriodicChecks:
-    cache: Any = SimpleNamespace(capacity=DiskCapacity(DiskSpace(100 * GIB, free), free - spare, spare), quota=10 * GIB)
+def node(free: int = 50 * GIB, spare: int = 40 * GIB, refused: int = 0, quota: int = 10 * GIB) -> PeriodicChecks:
+    cache: Any = SimpleNamespace(capacity=DiskCapacity(DiskSpace(100 * GIB, free), free - spare, spare), quota=quota)
     return PeriodicChecks(load_settings({"cache_dir": "/cache"}, {}), cache, lambda: refused, at_once)
 
 
@@ -38,6 +38,8 @@ async def watch(loop: Callable[[], Awaitable[None]], seconds: float = 1.0) -> No
     [
         ({}, 1, []),
         ({"spare": GIB}, 1, []),
+        ({"quota": 90 * GIB}, 1, []),
+        ({"quota": 91 * GIB}, 1, ["warning the disk is too small for a cache of 91.0 GiB"]),
         ({"spare": -GIB}, 1, ["warning other programs leave no room for the cache"]),
         ({"free": GIB // 2, "spare": -GIB, "refused": 1}, 1, ["failed the cache disk is full"]),
         (
@@ -47,7 +49,16 @@ async def watch(loop: Callable[[], Awaitable[None]], seconds: float = 1.0) -> No
         ),
         ({"refused": 1}, REFUSAL_SECONDS + 1, []),
     ],
-    ids=["good", "a smaller cache", "no room", "full", "write errors", "write errors long ago"],
+    ids=[
+        "good",
+        "a smaller cache",
+        "fits on the empty disk",
+        "never fits",
+        "no room",
+        "full",
+        "write errors",
+        "write errors long ago",
+    ],
 )
 @in_virtual_time
 async def test_gravest_fault_of_the_disk(facts: dict[str, int], seconds: float, expected: list[str]) -> None:
