@@ -6,8 +6,9 @@ folder=$2
 shift 2
 hostname "$name"
 
-# One disk for images, pods and peerd's cache, whose free space does not depend on the host's.
-truncate --size 6G "$folder/disk.img"
+# One disk for images, pods and peerd's cache, whose free space does not depend on the host's. The file is sparse. The default cache fits on it,
+# and that of the production values does not.
+truncate --size 14G "$folder/disk.img"
 mkfs.ext4 -q -m 0 -O ^has_journal "$folder/disk.img"
 mount -t tmpfs tmpfs /run
 mkdir /run/disk

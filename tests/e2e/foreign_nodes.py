@@ -16,7 +16,7 @@ _HEARTBEAT_SECONDS = 10
 
 @contextmanager
 def foreign_nodes(cluster: Cluster) -> Iterator[None]:
-    """Within this block, the cluster also has a Fargate node, a virtual node and a Windows node."""
+    """Within this block, the cluster also has a Fargate, an EKS Auto Mode, a virtual and a Windows node."""
     cluster.create(*map(_node, FOREIGN_NODES))
     is_over = threading.Event()
     with ThreadPoolExecutor(1) as thread:

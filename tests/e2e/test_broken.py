@@ -18,6 +18,14 @@ LATE_DEADLINE = "--timeout 10m --set peerd.upgradeCheck.timeoutSeconds=540"
 DEADLINE_IS_OVER = '{"spec": {"activeDeadlineSeconds": 1}}'
 """A patch that ends the upgrade check, so that the test need not guess how long a failing pull takes."""
 
+CHECK_PODS = "pods -n peerd-ns --selector app=peerd-upgrade-check"
+SMALL_DEFAULT_LIMIT = {
+    "apiVersion": "v1",
+    "kind": "LimitRange",
+    "metadata": {"name": "small", "namespace": "peerd-ns"},
+    "spec": {"limits": [{"type": "Container", "default": {"cpu": "500m"}}]},
+}
+
 
 def fill(cluster: Cluster, image: str) -> list[Pod]:
     """Reserve all CPU that is left on each node."""
@@ -104,6 +112,21 @@ class TestUpgradeCheck:
         assert peerd.containers() == before
         assert [pod.state() for pod in fillers] == ["Running"] * 3, "the check needs no room"
         cluster.shell("kubectl delete pods --all")
+
+    def test_pod_that_a_limit_range_makes_invalid_is_refused(self, cluster: Cluster, peerd: Installation) -> None:
+        """The default limit is below the production request, but allows the check's own pod."""
+        before = peerd.containers()
+        cluster.create(SMALL_DEFAULT_LIMIT)
+        try:
+            printed = peerd.upgrade("--set peerd.logLevel=warning", fails=True)
+        finally:
+            cluster.shell("kubectl -n peerd-ns delete limitrange small")
+        assert "must be less than or equal to cpu limit" in printed
+        assert peerd.containers() == before
+
+        assert cluster.get(CHECK_PODS)["items"]
+        peerd.upgrade("--set peerd.logLevel=info")
+        cluster.wait_until(lambda: not cluster.get(CHECK_PODS)["items"], "the failed check's pod is deleted")
 
     def test_outage_blocks_no_urgent_change(self, peerd: Installation, upstreams: Upstreams) -> None:
         before = peerd.containers()

@@ -58,6 +58,14 @@ class TestReadme:
         assert other.listens(PORT)
         assert not one.host.inside(lambda: listens(other.host.address, PORT))
 
+    def test_no_service_can_take_a_port(self, cluster: Cluster, peerd: Installation) -> None:
+        variables = peerd.pods()[cluster.nodes[0].name]["spec"]["containers"][0]["env"]
+        ports = {one["value"].rpartition(":")[2] for one in variables if one["name"].endswith(("_ADDR", "_BIND"))}
+        assert str(PORT) in ports
+        for port in ports:
+            refusal = cluster.shell(f"kubectl create service nodeport team --tcp 80 --node-port {port}", fails=True)
+            assert re.search("already allocated|not in the valid range", refusal)
+
     def test_new_pods_take_over_with_changed_values(self, cluster: Cluster, peerd: Installation) -> None:
         secrets = [one["data"] for one in cluster.get("secrets -n peerd-ns")["items"]]
         assert set(cluster.nodes[0].mirror_files()) == {"registry.example", *DEFAULT_HOSTS}

@@ -69,7 +69,7 @@ class TestCompanyCluster:
         cluster.follow("docs/emergencies.md", '"peerd": "off"')
         cluster.wait_until(lambda: not any(node.listens(PORT) for node in cluster.nodes), "peerd stops")
 
-    def test_install_skips_fargate_virtual_and_windows_nodes(self, cluster: Cluster, peerd: Installation) -> None:
+    def test_install_skips_unsupported_nodes(self, cluster: Cluster, peerd: Installation) -> None:
         cluster.wait_until(peerd.pods, "a pod for each node", holds=lambda pods: len(pods) >= len(cluster.nodes))
         assert cluster.get("daemonset peerd -n peerd-ns")["status"]["desiredNumberScheduled"] == len(cluster.nodes)
         cluster.follow("docs/production.md", "rollout status")

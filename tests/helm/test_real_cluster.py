@@ -9,12 +9,11 @@ from tests.helm.chart import Document, helm_program
 from tests.helm.real_cluster import CHECK, HelmRelease, running_control_plane
 from tests.kubernetes.kube_apiserver import KubeApiserver
 from tests.support.conda_programs import conda_folder
-from tests.support.releases import RELEASES
+from tests.support.releases import LAST_RELEASE
 from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.system, pytest.mark.timeout(600)]
 
-*_, LAST_RELEASE = RELEASES.values()
 WITH_EACH_HELM = pytest.mark.parametrize("release", ["Helm 3", "Helm 4"], indirect=True)
 PRODUCTION_CPU = "--set=peerd.resources.requests.cpu=750m"
 
