@@ -1,6 +1,6 @@
-"""Prints the names that users or other nodes rely on, as JSON: `PYTHONPATH=TREE python -P print_names.py`.
+"""Prints the names that users rely on, as JSON: `PYTHONPATH=TREE python -P print_names.py`.
 
-It must work with the code of every release.
+It must work with the code of the last release too.
 """
 
 import json
