@@ -6,9 +6,9 @@ import os
 import select
 import signal
 import subprocess
-from collections import deque
+from collections import defaultdict
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -59,20 +59,75 @@ class Screen:
 WIDE = Screen("wide", 1280, 900)
 
 
-class Browser:
-    """A browser with one page."""
+class _Pipe:
+    """The connection to Chromium, for all its pages. `events` has what each page's session has reported."""
 
     def __init__(self, commands: int, answers: int) -> None:
+        self.events: defaultdict[str | None, list[dict[str, Any]]] = defaultdict(list)
         self._commands = commands
         self._answers = answers
         self._buffer = bytearray()
         self._number = 0
-        self._session: str | None = None
-        self._events: deque[dict[str, Any]] = deque()
-        target = self._call("Target.createTarget", url="about:blank")["targetId"]
-        self._session = self._call("Target.attachToTarget", targetId=target, flatten=True)["sessionId"]
+
+    def call(self, session: str | None, method: str, **params: Any) -> dict[str, Any]:
+        self._number += 1
+        message = {"id": self._number, "method": method, "params": params}
+        if session is not None:
+            message["sessionId"] = session
+        os.write(self._commands, json.dumps(message).encode() + b"\0")
+        while True:
+            answer = self._next_message()
+            if answer.get("id") == self._number:
+                if "error" in answer:
+                    pytest.fail(f"{method}: {answer['error']}")
+                return dict(answer["result"])
+            if "method" in answer:
+                self.events[answer.get("sessionId")].append(answer)
+
+    def _next_message(self) -> dict[str, Any]:
+        while (end := self._buffer.find(b"\0")) < 0:
+            if not select.select([self._answers], [], [], SECONDS_MAX)[0]:
+                pytest.fail(f"no message from the browser for {SECONDS_MAX:.0f} s")
+            piece = os.read(self._answers, 1 << 16)
+            if not piece:
+                pytest.fail("the browser has ended")
+            self._buffer += piece
+        message = json.loads(self._buffer[:end])
+        del self._buffer[: end + 1]
+        return dict(message)
+
+
+class Browser:
+    """One page of a browser, in a window of its own, so that it is always visible."""
+
+    def __init__(self, pipe: _Pipe) -> None:
+        self._pipe = pipe
+        self._target = pipe.call(None, "Target.createTarget", url="about:blank", newWindow=True)["targetId"]
+        self._session = pipe.call(None, "Target.attachToTarget", targetId=self._target, flatten=True)["sessionId"]
+        self._events = pipe.events[self._session]
         for domain in ("Page", "Runtime", "Log", "Network"):
             self._call(f"{domain}.enable")
+
+    @contextmanager
+    def another_window(self) -> Iterator["Browser"]:
+        """Open another page within this block. It shares the connections and the storage with this page."""
+        with closing(Browser(self._pipe)) as window:
+            yield window
+
+    def close(self) -> None:
+        self._pipe.call(None, "Target.closeTarget", targetId=self._target)
+
+    def run_before_each_page(self, script: str) -> None:
+        self._call("Page.addScriptToEvaluateOnNewDocument", source=script)
+
+    @contextmanager
+    def blocking(self, pattern: str) -> Iterator[None]:
+        """Within this block, requests fail if their URL matches the pattern, in which `*` is any text."""
+        self._call("Network.setBlockedURLs", urls=[pattern])
+        try:
+            yield
+        finally:
+            self._call("Network.setBlockedURLs", urls=[])
 
     def open(self, url: str) -> None:
         """Open a page. Does not wait until it is displayed."""
@@ -110,6 +165,28 @@ class Browser:
         self._call("Input.dispatchKeyEvent", type="keyDown" if text else "rawKeyDown", **fields)
         self._call("Input.dispatchKeyEvent", type="keyUp", **fields)
 
+    def focus(self, selector: str) -> None:
+        self.run(f"document.querySelector({json.dumps(selector)}).focus()")
+
+    def fill(self, selector: str, text: str) -> None:
+        """Replace the text of an input field, as if it were typed."""
+        self.focus(selector)
+        self.run("document.activeElement.select()")
+        self._call("Input.insertText", text=text)
+
+    def tap(self, selector: str) -> None:
+        """Touch the middle of an element. The touch misses if the page moves in the meantime."""
+        point = self.run(
+            f"""(() => {{
+                const element = document.querySelector({json.dumps(selector)});
+                element.scrollIntoView({{ block: 'center' }});
+                const {{ x, y, width, height }} = element.getBoundingClientRect();
+                return {{ x: x + width / 2, y: y + height / 2 }};
+            }})()"""
+        )
+        self._call("Input.dispatchTouchEvent", type="touchStart", touchPoints=[point])
+        self._call("Input.dispatchTouchEvent", type="touchEnd", touchPoints=[])
+
     def wait_until(self, holds: Callable[[], object], what: str) -> None:
         """`waiting.wait_until`, which shows the text of the page after a failure."""
         wait_until(holds, what, explain=lambda: f"the page shows:\n{self.text('body')}")
@@ -142,31 +219,7 @@ class Browser:
         return [one["params"]["request"]["url"] for one in self._events if one["method"] == "Network.requestWillBeSent"]
 
     def _call(self, method: str, **params: Any) -> dict[str, Any]:
-        self._number += 1
-        message = {"id": self._number, "method": method, "params": params}
-        if self._session is not None:
-            message["sessionId"] = self._session
-        os.write(self._commands, json.dumps(message).encode() + b"\0")
-        while True:
-            answer = self._next_message()
-            if answer.get("id") == self._number:
-                if "error" in answer:
-                    pytest.fail(f"{method}: {answer['error']}")
-                return dict(answer["result"])
-            if "method" in answer:
-                self._events.append(answer)
-
-    def _next_message(self) -> dict[str, Any]:
-        while (end := self._buffer.find(b"\0")) < 0:
-            if not select.select([self._answers], [], [], SECONDS_MAX)[0]:
-                pytest.fail(f"no message from the browser for {SECONDS_MAX:.0f} s")
-            piece = os.read(self._answers, 1 << 16)
-            if not piece:
-                pytest.fail("the browser has ended")
-            self._buffer += piece
-        message = json.loads(self._buffer[:end])
-        del self._buffer[: end + 1]
-        return dict(message)
+        return self._pipe.call(self._session, method, **params)
 
 
 @contextmanager
@@ -194,7 +247,7 @@ def running_browser(folder: Path) -> Iterator[Browser]:
     os.close(browser_input)
     os.close(browser_output)
     try:
-        yield Browser(commands, answers)
+        yield Browser(_Pipe(commands, answers))
     finally:
         os.close(commands)
         os.close(answers)

@@ -34,7 +34,7 @@ def browser(new_folder: Callable[[], Path]) -> Iterator[Browser]:
 
 
 def unfold(browser: Browser) -> None:
-    browser.run("document.querySelectorAll('details:not([open]) > summary').forEach(one => one.click())")
+    browser.run("document.querySelectorAll('.panel:not([open]) > summary').forEach(one => one.click())")
 
 
 def open_unfolded(browser: Browser, node: Node) -> None:

@@ -36,6 +36,7 @@ pytestmark = pytest.mark.system
 
 NOON = datetime(2026, 3, 1, 12, tzinfo=UTC)
 BUSY_IMAGES = {"tools/agent:1.8": 2 * MIB, "shop/search:v7": 4 * MIB, "shop/checkout:v2.14": 16 * MIB}
+LONG_NAME = "ip-10-100-200-123.ap-southeast-2.compute.internal"
 BUSY_MIB = sum(BUSY_IMAGES.values()) // MIB
 
 SCREENS = [
@@ -43,6 +44,13 @@ SCREENS = [
     for name, width, height in (("wide", WIDE.width, WIDE.height), ("tablet", 820, 1100), ("phone", 390, 844))
     for dark in (False, True)
 ]
+
+
+@pytest.fixture(scope="module")
+def lone(new_folder: Callable[[], Path]) -> Iterator[Node]:
+    """A node without peers, with a long name, and with a cache that is too large for its disk."""
+    with running_alone(new_folder(), "--node-name", LONG_NAME, "--zone", "z" * 63, "--cache-size", "900TiB") as node:
+        yield node
 
 
 def test_transfer_from_start_to_end(page: Browser, nodes: list[Node], images: GatedRegistry) -> None:
@@ -58,13 +66,28 @@ def test_transfer_from_start_to_end(page: Browser, nodes: list[Node], images: Ga
         # The node forwards partial chunks at once.
         page.wait_for(row, "256 KiB of 3.00 MiB")
         assert page.text(f"{row} .state") == "running"
-        assert "from upstream" in page.run(f"document.querySelector({row!r}).querySelector('.split').title")
+        assert "256 KiB from upstream" in page.text(row)
         assert page.text("#transfers-count") == "1 running"
         images.open()
         page.wait_until(lambda: page.text(f"{row} .state") == "finished", "showing that it has finished")
     assert download.result().correct
     assert "3.00 MiB" in page.text(f"{row} .facts")
     page.wait_until(lambda: page.text("#transfers-count") == "none running", "showing no running transfer")
+
+
+def test_age_of_a_transfer_advances(page: Browser, nodes: list[Node], images: GatedRegistry) -> None:
+    built = images.publish("aged", layer("aged", MIB))
+    pull(nodes[0], "aged", built)
+    row = f'#transfers li:has(code[title^="{built.blobs[1].digest}"])'
+    page.wait_for(row, "finished")
+    wait_until_older(page, f"{row} time")
+
+
+def wait_until_older(page: Browser, selector: str) -> None:
+    """Wait until the age in an element has advanced."""
+    page.wait_for(selector, "s ago")
+    before = page.text(selector)
+    page.wait_until(lambda: page.text(selector).endswith("ago") and page.text(selector) != before, "advancing the age")
 
 
 def test_saved_traffic_and_copies(page: Browser, nodes: list[Node], images: GatedRegistry) -> None:
@@ -108,12 +131,10 @@ def test_unmirrored_registry(browser: Browser, tmp_path: Path) -> None:
         browser.open("about:blank")
 
 
-def test_cache_is_as_large_as_its_disk_allows(browser: Browser, tmp_path: Path) -> None:
-    with running_alone(tmp_path, "--cache-size", "900TiB") as node:
-        open_unfolded(browser, node)
-        browser.wait_for("#members td[title$='the configured 900 TiB']", " of ")
-        assert "900 TiB" not in browser.text("#members")
-        browser.open("about:blank")
+def test_cache_is_as_large_as_its_disk_allows(browser: Browser, lone: Node) -> None:
+    open_unfolded(browser, lone)
+    browser.wait_for("#members", "no room for the configured 900 TiB")
+    assert "of 900 TiB" not in browser.text("#members")
 
 
 def test_node_that_has_not_joined_has_a_row(page: Browser) -> None:
@@ -158,18 +179,85 @@ def test_failed_member_returns(page: Browser, nodes: list[Node]) -> None:
     assert page.text(f"{row} .state") == "alive"
     nodes[2].program.end(signal.SIGKILL)
     page.wait_until(lambda: page.text(f"{row} .state") == "failed", "showing that it failed")
-    assert "1 of 3 failed" in page.text("#tile-health")
+    page.wait_for("#tile-health", "1 of 3 failed")
+    page.wait_for("#saved-scope", "on only 2 of 3 nodes")
+    page.wait_for("#contents-notes", "No response from node-3.")
     assert page.run("document.getElementById('announcer').textContent") == "node-3 failed"
     nodes[2].program.start_again()
     page.wait_until(lambda: page.text(f"{row} .state") == "alive", "showing that it is alive")
     page.wait_for("#tile-health", "3 nodes alive")
+    page.wait_for("#saved-scope", "on 3 nodes")
 
 
-def test_unreachable_node(page: Browser, nodes: list[Node]) -> None:
-    with nodes[0].program.stopped():
-        page.wait_for("#live", "unreachable")
-    page.wait_until(lambda: page.text("#live") == "live", "reconnecting")
+def test_dead_node_is_announced_and_all_figures_get_an_age(page: Browser, nodes: list[Node]) -> None:
+    page.wait_for("#pulls-count", "node")
+    nodes[0].program.end(signal.SIGKILL)
+    try:
+        wait_until_unreachable(page)
+        wait_until_older(page, "#unreachable time")
+        wait_until_older(page, "#tile-health .age")
+    finally:
+        nodes[0].program.start_again()
+    wait_until_current(page)
+
+
+def test_hanging_node_is_announced(page: Browser, nodes: list[Node]) -> None:
+    page.wait_for("#pulls-count", "node")
+    nodes[0].program.send(signal.SIGSTOP)
+    try:
+        wait_until_unreachable(page)
+    finally:
+        nodes[0].program.send(signal.SIGCONT)
+    wait_until_current(page)
+
+
+def wait_until_unreachable(page: Browser) -> None:
+    def is_announced() -> bool:
+        parts = texts(page, ":is(.tile, .panel):not([hidden])")
+        return (
+            "cannot reach peerd on node-1" in page.text("#unreachable")
+            and (page.text("#health"), page.run("document.title")) == ("Unknown", "peerd: node-1 (unreachable)")
+            and all(re.search(r"as of (\d.* ago|just now)", part) for part in parts)
+        )
+
+    page.wait_until(is_announced, "saying that the node is unreachable")
+    assert bottom_of(page, "#unreachable") < bottom_of(page, ".top")
+
+
+def wait_until_current(page: Browser) -> None:
+    page.wait_until(lambda: not texts(page, ".stale, #unreachable:not([hidden])"), "showing current figures")
     page.wait_for("#tile-health", "3 nodes alive")
+
+
+def test_list_that_stops_arriving_is_not_called_live(page: Browser) -> None:
+    page.wait_for("#pulls-count", "node")
+    stale = "[...document.querySelectorAll('.stale')].map(one => one.id)"
+    with page.blocking("*/api/v1/pulls*"):
+        page.wait_until(lambda: page.run(stale) == ["tile-slowest", "pulls-panel"], "marking only the pulls")
+        page.wait_for("#live", "partly out of date")
+        page.wait_for("#pulls-panel .age", "as of")
+    wait_until_current(page)
+
+
+def test_more_tabs_than_connections(page: Browser, nodes: list[Node], images: GatedRegistry) -> None:
+    """A browser opens six connections to a node. All tabs get events and lists, also after the newest is closed."""
+
+    def all_show_new_image(name: str) -> None:
+        pull(nodes[0], name, images.publish(name, layer(name, MIB)))
+        for tab in tabs:
+            tab.wait_for("#transfers", f"{NAME}/{name}:1")
+            tab.wait_for("#contents", f"{NAME}/{name}:1")
+
+    with ExitStack() as stack:
+        tabs = [page, *(stack.enter_context(page.another_window()) for _ in range(5))]
+        for tab in tabs[1:]:
+            tab.use_screen(WIDE)
+            open_unfolded(tab, nodes[0])
+        with page.another_window() as newest:
+            open_unfolded(newest, nodes[0])
+            assert not any(tab.run("document.hidden") for tab in tabs)
+            all_show_new_image("seven-tabs")
+        all_show_new_image("six-tabs")
 
 
 def test_no_panel_is_called_empty_before_the_node_has_answered(page: Browser) -> None:
@@ -214,16 +302,52 @@ def test_filter_for_cached_content(page: Browser, nodes: list[Node], images: Gat
     built = images.publish("listed", layer("listed"))
     pull(nodes[0], "listed", built)
     page.wait_for(f"#contents tr[data-key^='{NAME}/listed:1 ']", "3.00 MiB")
-    page.run(
-        """(() => {
-            const filter = document.getElementById('contents-filter');
-            filter.value = 'LISTED';
-            filter.dispatchEvent(new Event('input'));
-        })()"""
-    )
+    page.fill("#contents-filter", "LISTED")
     assert page.run("document.querySelectorAll('#contents tr').length") == 1
+    show_this_node(page)
     page.wait_for("#contents", "100 %")
     assert "1 of" in page.text("#contents-count")
+
+
+def show_this_node(page: Browser) -> None:
+    page.run("document.querySelector('[name=contents-scope][value=node]').click()")
+
+
+def test_filter_finds_an_item_beyond_the_first_thousand(browser: Browser, lone: Node, origin: Origin) -> None:
+    with lone.connect() as wire:
+        for name in ("oldest", *range(1000)):
+            assert wire.ask(f"""/blobs/{origin.at(f"/{name}.bin", file(b"x", ETag='"1"'))}""").status == 200
+    assert b"oldest" not in lone.ask("/api/v1/items?limit=1000").body
+    open_unfolded(browser, lone)
+    browser.fill("#contents-filter", "oldest")
+    browser.wait_for("#contents", "/oldest.bin")
+    show_this_node(browser)
+    browser.wait_for("#contents", "/oldest.bin")
+    browser.open("about:blank")
+
+
+def test_nodes_that_have_an_image(page: Browser, nodes: list[Node], images: GatedRegistry) -> None:
+    built = images.publish("where", layer("where", MIB))
+    pull(nodes[1], "where", built)
+    pull(nodes[2], "where", built)
+    assert nodes[0].ask(f"/v2/where/manifests/1?ns={NAME}").correct
+    page.fill("#contents-filter", "where")
+    page.wait_for("#contents button", "2 of 3 (+1 partial)")
+    activate(page, "#contents button")
+    page.wait_until(lambda: texts(page, ".holders p") == ["All of it: node-2, node-3", "A part: node-1"], "naming them")
+
+
+def test_name_of_an_image_that_only_others_have_pulled(page: Browser, nodes: list[Node], images: GatedRegistry) -> None:
+    built = images.publish("elsewhere", layer("elsewhere", MIB))
+    pull(nodes[1], "elsewhere", built)
+    page.fill("#contents-filter", "elsewhere")
+    page.wait_for("#contents", f"{NAME}/elsewhere:1")
+    # This node gets the index, but not its name, as if it had fetched it for a peer.
+    target = f"/v2/elsewhere/manifests/{built.index.digest}?ns={NAME}"
+    assert nodes[0].ask(target, headers={"Authorization": "Bearer any"}).correct
+    assert b"elsewhere" not in nodes[0].ask("/api/v1/items").body
+    show_this_node(page)
+    page.wait_for("#contents", f"{NAME}/elsewhere:1")
 
 
 def test_names_of_an_image_a_file_and_a_model(
@@ -241,6 +365,7 @@ def test_names_of_an_image_a_file_and_a_model(
         [url.removeprefix("http://"), "file", "2.00 KiB"],
         [f"{NAME}/team/named:1", "image", "3.00 MiB"],
     ]
+    show_this_node(page)
     page.wait_until(lambda: page.run(rows)[:3] == expected, "listing them, the latest first")
     transfers = "[...document.querySelectorAll('#transfers code')].map(one => one.textContent)"
     page.wait_until(lambda: page.run(transfers)[:3] == [row[0] for row in expected], "naming their transfers")
@@ -252,7 +377,7 @@ def test_names_of_an_image_a_file_and_a_model(
 def test_keyboard_control(page: Browser) -> None:
     focused = "document.activeElement.id || document.activeElement.className || document.activeElement.textContent"
     order = []
-    for _ in range(14):
+    for _ in range(16):
         page.press("Tab")
         order.append(page.run(focused))
     assert order[:4] == ["skip", "API", "Metrics", "theme"]
@@ -275,6 +400,30 @@ def test_theme_is_remembered(page: Browser, nodes: list[Node]) -> None:
     page.wait_until(lambda: page.text("#live") == "live", "live")
     assert page.run("document.documentElement.dataset.theme") == "light"
     page.run("localStorage.clear()")
+
+
+def test_open_panels_stay_open(page: Browser) -> None:
+    panels = "[...document.querySelectorAll('#pulls-panel ~ [open]')].map(one => one.id)"
+    page.run("document.querySelectorAll('#pulls-panel ~ :not(#members-panel)').forEach(one => { one.open = false; })")
+    facts = page.text("#node-facts")
+    page.wait_until(lambda: page.text("#node-facts") != facts, "showing an update")
+    assert page.run(panels) == ["members-panel"]
+    with page.another_window() as again:
+        again.open(page.run("location.href"))
+        again.wait_for("#members", "node-3")
+        assert again.run(panels) == ["members-panel"]
+
+
+def test_page_works_without_storage(browser: Browser, nodes: list[Node]) -> None:
+    with browser.another_window() as page:
+        page.run_before_each_page(
+            "Object.defineProperty(window, 'localStorage', { get() { throw new DOMException('', 'SecurityError'); } })"
+        )
+        open_unfolded(page, nodes[0])
+        page.run("document.getElementById('theme').click()")
+        assert page.run("document.documentElement.dataset.theme") == "light"
+        page.wait_for("#members", "node-3")
+        assert page.errors() == []
 
 
 def test_text_from_requests_is_escaped(page: Browser, nodes: list[Node], images: GatedRegistry) -> None:
@@ -319,6 +468,88 @@ def texts(page: Browser, selector: str) -> list[str]:
     return [" ".join(text.split()) for text in found]
 
 
+def test_pulls_of_other_clients_are_explained(page: Browser, nodes: list[Node], images: GatedRegistry) -> None:
+    """As after `peerd demo`, which pulls without containerd."""
+    pull(nodes[0], "shown", images.publish("shown", layer("shown", MIB)))
+    page.wait_for("#slowest-remark", "no pulls by containerd")
+    explanation = page.text("#pulls-empty")
+    assert "peerd demo" in explanation
+    for panel in ("#contents-panel", "#transfers-panel"):
+        assert page.text(f"{panel} h2") in explanation
+        page.wait_for(panel, f"{NAME}/shown:1")
+
+
+def test_bytes_of_a_pull_by_touch_and_keyboard(page: Browser) -> None:
+    show_pulls(page, record("a", 0, 10, upstream=MIB, present=2 * MIB), record("b", 1, 5, peer=3 * MIB))
+    page.wait_for("#rollout", "for 2 nodes")
+    assert "MiB" not in page.text("#rollout")
+
+    def is_shown_by_touch() -> bool:
+        if not (is_shown := "2.00 MiB already present, 1.00 MiB from upstream" in page.text("#rollout")):
+            page.tap("#rollout [data-key=a] summary")
+        return is_shown
+
+    wait_until(is_shown_by_touch, pause=0.5)
+    page.focus("#rollout [data-key=a] summary")
+    page.press("Tab")
+    page.press("Enter")
+    assert "3.00 MiB from peers" in page.text("#rollout [data-key=b]")
+
+    # Neither an update nor a slower pull takes it away.
+    show_pulls(page, record("b", 1, 5, peer=3 * MIB), record("a", 20, 60, "r.test/slower:1", peer=MIB))
+    page.wait_for("#slowest", "1 min")
+    assert "3.00 MiB from peers" in page.text("#rollout [data-key=b]")
+
+
+def test_each_failed_pull_can_be_reached(page: Browser) -> None:
+    """Also if newer images follow it, if its node has pulled the image since, or if many nodes have failed."""
+    show_pulls(
+        page,
+        record("a", 0, 1, "r.test/retried:1", state="failed", error="the first attempt"),
+        record("a", 10, 1, "r.test/retried:1", peer=MIB),
+        *(
+            record(f"n{number}", 20, 1, "r.test/typo:1", state="failed", error=f"error {number}")
+            for number in range(25)
+        ),
+        *(record("a", 100, 9, f"r.test/newer:{number}", peer=MIB) for number in range(7)),
+    )
+    page.wait_for("#failed-pulls", "1 image failed to pull")
+    assert texts(page, "#pulls code")[-2:] == ["r.test/typo:1", "r.test/retried:1"]
+    activate(page, "#failed-pulls")
+    assert page.text("#rollout-name") == "r.test/typo:1"
+    assert "failed: error" in page.text("#rollout details[open]:has(:focus) .attempts")
+    activate(page, "#rollout-more")
+    assert len({text.partition("failed: ")[2] for text in texts(page, "#rollout-nodes summary")}) == 25
+    activate(page, "#pulls li:last-child button")
+    activate(page, "#rollout-nodes summary")
+    assert "failed: the first attempt" in page.text("#rollout .attempts")
+    activate(page, "#pulls-more")
+    assert len(texts(page, "#pulls li")) == 9
+
+
+def activate(page: Browser, selector: str) -> None:
+    """Operate a control with the keyboard."""
+    page.focus(selector)
+    page.press("Enter")
+
+
+def test_long_names_overflow_nothing(browser: Browser, lone: Node, origin: Origin) -> None:
+    url = origin.at(f"/{'f' * 200}", file(bytes(MIB), ETag='"1"'))
+    assert lone.ask(f"/blobs/{url}").status == 200
+    open_unfolded(browser, lone)
+    wait = {"kind": "peer", "name": "p" * 63, "seconds": 1}
+    show_pulls(browser, record("n" * 63, 0, 9, f"r.test/{'i' * 200}:1", peer=MIB, waited_for=wait))
+    for selector, text in (("#members", LONG_NAME), ("#rollout", "nnn"), ("#contents", "fff"), ("#images", "fff")):
+        browser.wait_for(selector, text)
+    activate(browser, "#rollout-nodes summary")
+    # The chart adapts a moment later, and is cut off until then.
+    overflowing = """[...document.querySelectorAll('html, .top, .tile, .panel')]
+        .filter(one => one.scrollWidth > one.clientWidth).map(one => one.id || one.className || one.tagName)"""
+    for width in (320, 700, 761, 1001, WIDE.width):
+        browser.use_screen(Screen("any", width, WIDE.height))
+        assert browser.run(overflowing) == [], width
+
+
 def test_rollout_is_drawn_to_scale(page: Browser) -> None:
     peer = {"kind": "peer", "name": "ip-10-0-0-1.zone.compute.internal", "seconds": 3}
     show_pulls(
@@ -333,9 +564,9 @@ def test_rollout_is_drawn_to_scale(page: Browser) -> None:
         silent=["d"],
     )
     page.wait_for("#rollout", "20 s for 3 nodes")
-    assert texts(page, "#rollout-nodes li") == [
+    assert texts(page, "#rollout-nodes summary") == [
         "a 10 s waited for the registry",
-        "b 10 s waited for ip-10-0-0-1",
+        "b 10 s waited for ip-10-0-0-1 · 1 other pull failed",
         "c 1.0 s failed: <b>no</b>",
         "d unknown no response",
     ]
@@ -362,7 +593,7 @@ def test_large_rollout_shows_its_slowest_nodes(page: Browser) -> None:
     """It has more pulls than the list of recent ones, and the first is the slowest."""
     show_pulls(page, record("first", 0, 500), *(record(f"n{number}", number, 1) for number in range(1, 300)))
     page.wait_for("#rollout", "for 300 nodes, the 20 slowest shown")
-    rows = texts(page, "#rollout-nodes li")
+    rows = texts(page, "#rollout-nodes summary")
     assert (len(rows), rows[0]) == (20, "first 8 min 20 s cause unknown")
 
 
@@ -377,7 +608,7 @@ def test_pulls_that_download_nothing_hide_no_slow_pull(page: Browser) -> None:
         *(record("slow", 200, 1, f"r.test/job:{number}", present=MIB) for number in range(5)),
     )
     page.wait_for("#pulls li", "1.0 s to 40 s")
-    assert texts(page, "#rollout-nodes li")[0] == "slow 40 s waited for the registry"
+    assert texts(page, "#rollout-nodes summary")[0] == "slow 40 s waited for the registry"
 
 
 def test_pod_in_back_off_hides_no_slow_pull(page: Browser) -> None:
@@ -443,6 +674,9 @@ def test_rollout_of_containerds(busy: Browser) -> None:
     busy.run("document.querySelector('#pulls button').click()")
     assert sorted(texts(busy, "#rollout .node")) == ["node-1", "node-2", "node-3"]
     assert {"peers", "upstream"} <= set(texts(busy, "#rollout-legend li"))
+    assert re.search(
+        r"MiB from (peers|upstream|local cache)", busy.run("document.querySelector('.attempts').textContent")
+    )
 
 
 def test_stored_bytes_include_containerd(busy: Browser) -> None:

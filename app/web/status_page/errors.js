@@ -1,7 +1,7 @@
 // The last warnings and errors in the node's log.
 
+import { setAge } from "./clock.js";
 import { byId, make, renew, setText } from "./dom.js";
-import { ago } from "./format.js";
 
 export function errors(list) {
   byId("errors-empty").hidden = list.length > 0;
@@ -11,14 +11,13 @@ export function errors(list) {
 }
 
 function create(one) {
-  return make("li", {}, make("time", { dateTime: one.at }), make("p", {}, one.message), make("span", { className: "badge" }));
+  return make("li", {}, make("time"), make("p", {}, one.message), make("span", { className: "badge" }));
 }
 
 function update(element, one) {
   const [time, , count] = element.children;
-  time.dateTime = one.at;
   time.title = new Date(one.at).toLocaleString();
-  setText(time, ago(one.at));
+  setAge(time, one.at);
   count.hidden = one.count === 1;
   setText(count, `${one.count} times`);
 }

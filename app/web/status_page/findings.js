@@ -2,17 +2,17 @@
 
 import { byId, make, renew, setText } from "./dom.js";
 import { bytes, names } from "./format.js";
-import { poll } from "./live.js";
+import { ask, pauseFor, poll } from "./poll.js";
 
 const PAUSE_MS = 5000;
 
 // `onReport` is called with each report.
 export function findings(onReport) {
-  poll(PAUSE_MS, async (ask) => {
+  poll("findings", async () => {
     const report = await ask("api/v1/findings");
     show(report);
     onReport(report);
-    return report.nodes;
+    return pauseFor(report.nodes, PAUSE_MS);
   });
 }
 

@@ -33,10 +33,7 @@ export function duration(seconds) {
 // The time of a pull, for which tenths matter.
 export const seconds = (count) => (count < 9.95 ? `${count.toFixed(1)} s` : duration(Math.round(count)));
 
-export function ago(instant, now = Date.now()) {
-  const age = (now - Date.parse(instant)) / 1000;
-  return age < 2 ? "now" : `${duration(age)} ago`;
-}
+export const timeOfDay = (instant) => new Date(instant).toLocaleTimeString([], { hour12: false });
 
 // The first digits of a digest, a key or a commit are enough.
 export function shortKey(key) {

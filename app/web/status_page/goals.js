@@ -2,7 +2,7 @@
 
 import { byId, make, renew, setText } from "./dom.js";
 import { bytes, names, shortName } from "./format.js";
-import { poll } from "./live.js";
+import { ask, poll } from "./poll.js";
 
 const PAUSE_MS = 3000;
 const AUDIENCES = {
@@ -12,7 +12,10 @@ const AUDIENCES = {
 };
 
 export function goals() {
-  poll(PAUSE_MS, async (ask) => show(await ask("api/v1/goals")));
+  poll("goals", async () => {
+    show(await ask("api/v1/goals"));
+    return PAUSE_MS;
+  });
 }
 
 function show({ goals: list, unanswered, faults }) {

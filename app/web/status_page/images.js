@@ -1,7 +1,8 @@
 // How often upstream sent the same bytes: 1.00 is ideal; without the cluster, it would be one for each node.
 
+import { setTextAndAge } from "./clock.js";
 import { byId, make, renew, setText } from "./dom.js";
-import { ago, bytes, plural, shortName } from "./format.js";
+import { bytes, plural, shortName } from "./format.js";
 
 export function images(document) {
   const { images: list, members } = document;
@@ -24,5 +25,5 @@ function update(element, one) {
   setText(received, bytes(one.upstream_bytes));
   setText(copies, one.copies.toFixed(2));
   copies.title = `${bytes(one.distinct_bytes)} are distinct`;
-  setText(last, ago(one.last_at));
+  setTextAndAge(last, "", one.last_at);
 }

@@ -2,7 +2,7 @@
 
 import { byId, make, renew, setText } from "./dom.js";
 import { bytes, share } from "./format.js";
-import { added, delivered, DELIVERED_SOURCES, split, total } from "./sources.js";
+import { added, delivered, DELIVERED_SOURCES, legend, split, total } from "./sources.js";
 
 const SHOWN_MAX = 100;
 const before = new Map();
@@ -14,6 +14,8 @@ export function members(known, notJoined) {
   const shown = list.length > SHOWN_MAX ? mostRelevant(list) : list;
   setText(byId("members-count"), aliveText(list) + (shown.length < list.length ? `, ${shown.length} shown` : ""));
   renew(byId("members"), rows(shown), (row) => row.key, create, update);
+  const sum = added(shown.filter((member) => member.load).map((member) => delivered(member.load)), DELIVERED_SOURCES);
+  legend(byId("members-legend"), DELIVERED_SOURCES.filter(([source]) => sum[source] > 0));
 }
 
 const aliveText = (list) => `${list.filter((member) => member.state === "alive").length} of ${list.length} alive`;
@@ -43,7 +45,7 @@ function create(row) {
   }
   const name = make("th", { scope: "row" }, make("b"), make("span", { className: "badge", hidden: !row.member.me }, "this node"));
   const state = make("td", {}, make("span", { className: "state" }));
-  const cache = make("td", { dataset: { label: "Cache" } }, make("div", { className: "meter" }, make("i")), make("span"));
+  const cache = make("td", { dataset: { label: "Cache" } }, make("div", { className: "meter" }, make("i")), make("span"), make("p", { className: "remark" }));
   const sent = make("td", { dataset: { label: "Served" } }, make("div", { className: "split", attributes: { role: "img" } }), make("span"));
   const numbers = ["Cache hits", "To peers", "Keys"].map((label) => make("td", { className: "number", dataset: { label } }));
   return make("tr", {}, name, state, cache, sent, ...numbers);
@@ -63,9 +65,10 @@ function update(element, row) {
   setText(state.firstElementChild, member.stateText ?? member.state);
   const { load } = member;
   const used = load ? load.cache_used_bytes : 0;
-  cache.firstElementChild.firstElementChild.style.width = load ? `${Math.min(100, (100 * used) / load.cache_limit_bytes)}%` : "0";
-  setText(cache.lastElementChild, load ? `${bytes(used)} of ${bytes(load.cache_limit_bytes)}` : "–");
-  cache.title = load && load.cache_limit_bytes < load.cache_quota_bytes ? `The disk has no room for the configured ${bytes(load.cache_quota_bytes)}` : "";
+  const [meter, usage, shortage] = cache.children;
+  meter.firstElementChild.style.width = load ? `${Math.min(100, (100 * used) / load.cache_limit_bytes)}%` : "0";
+  setText(usage, load ? `${bytes(used)} of ${bytes(load.cache_limit_bytes)}` : "–");
+  setText(shortage, load && load.cache_limit_bytes < load.cache_quota_bytes ? `no room for the configured ${bytes(load.cache_quota_bytes)}` : "");
   const got = added(load ? [delivered(load)] : [], DELIVERED_SOURCES);
   const sum = total(got, DELIVERED_SOURCES);
   split(sent.firstElementChild, got, DELIVERED_SOURCES);

@@ -1,8 +1,9 @@
 // Recent pulls of all nodes, as a list of rollouts. The node asks all others for them, so they are not an event.
 
+import { setTextAndAge } from "./clock.js";
 import { byId, make, renew, setText } from "./dom.js";
-import { ago, bytes, plural, seconds, shortName, shortNode } from "./format.js";
-import { poll } from "./live.js";
+import { bytes, plural, seconds, shortName, shortNode } from "./format.js";
+import { ask, pauseFor, poll } from "./poll.js";
 import { byNode, hasFailed, isSame, mainPull, mayBeginBefore, nameOf, rolloutsOf, slowestPull } from "./rollouts.js";
 import { added, PULL_SOURCES, split, total } from "./sources.js";
 import { explanation, timeline } from "./timeline.js";
@@ -12,20 +13,48 @@ const RECENT_MAX = 100;
 const OF_IMAGE_MAX = 5000;
 const SHOWN_MAX = 5;
 
+let list = null;
+let rollouts = [];
 let chosen = null; // Until the reader chooses a rollout, the one with the slowest pull is shown.
+let showsAllRollouts = false;
+let showsAllNodes = false;
 
 export function pulls() {
-  poll(PAUSE_MS, async (ask) => {
-    const list = await ask(`api/v1/pulls?all_nodes=true&limit=${RECENT_MAX}`);
-    const rollouts = rolloutsOf(list.pulls);
-    if (list.pulls.length === RECENT_MAX) await complete(rollouts, ask);
-    show(list, rollouts);
-    return list.nodes;
+  poll("pulls", async () => {
+    const recent = await ask(`api/v1/pulls?all_nodes=true&limit=${RECENT_MAX}`);
+    const found = rolloutsOf(recent.pulls);
+    if (recent.pulls.length === RECENT_MAX) await complete(found);
+    list = recent;
+    rollouts = found;
+    show();
+    return pauseFor(list.nodes, PAUSE_MS);
   });
+  // A rollout that the reader examines stays, also if a slower pull arrives.
+  byId("rollout").addEventListener("click", () => {
+    chosen = current(rollouts);
+  });
+  byId("pulls-more").addEventListener("click", () => {
+    showsAllRollouts = !showsAllRollouts;
+    show();
+  });
+  byId("rollout-more").addEventListener("click", () => {
+    showsAllNodes = !showsAllNodes;
+    show();
+  });
+  byId("failed-pulls").addEventListener("click", showFailure);
+}
+
+function showFailure() {
+  chosen = rollouts.find(isFailing);
+  show();
+  byId("pulls-panel").open = true;
+  const row = document.querySelector("#rollout-nodes > :is([data-state=failed], [data-state=abandoned]) > details");
+  row.open = true;
+  row.firstElementChild.focus();
 }
 
 // The list is cut off, so the rollouts near its end may have earlier pulls. Asks for those of the one in the picture.
-async function complete(rollouts, ask) {
+async function complete(rollouts) {
   const oldest = Math.min(...rollouts.map((one) => one.start));
   for (const one of rollouts) one.isPartial = mayBeginBefore(one, oldest);
   const shown = current(rollouts);
@@ -37,25 +66,28 @@ async function complete(rollouts, ask) {
 
 const rolloutOf = (pull, rollouts) => rollouts.find((one) => one.pulls.includes(pull));
 const mainPulls = (rollout) => [...byNode(rollout).values()].map(mainPull);
+const isFailing = (rollout) => mainPulls(rollout).some(hasFailed);
 
 function current(rollouts) {
   return rollouts.find((one) => chosen !== null && isSame(one, chosen)) ?? rolloutOf(slowestPull(rollouts), rollouts) ?? rollouts[0];
 }
 
-function showTile(rollouts, now) {
-  const failed = new Set(rollouts.filter((one) => mainPulls(one).some(hasFailed)).map((one) => one.image)).size;
+function showTile() {
+  const failed = new Set(rollouts.filter(isFailing).map((one) => one.image)).size;
   byId("failed-pulls").hidden = failed === 0;
   setText(byId("failed-pulls"), `${plural(failed, "image")} failed to pull`);
   const pull = slowestPull(rollouts);
-  const remarks = pull
-    ? [`${shortName(nameOf(rolloutOf(pull, rollouts)))} on ${shortNode(pull.node)}`, explanation(pull), ago(pull.started_at, now)]
-    : ["no completed pulls yet"];
   setText(byId("slowest"), pull ? seconds(pull.seconds) : "–");
-  setText(byId("slowest-remark"), remarks.join(" · "));
+  if (pull) {
+    const what = `${shortName(nameOf(rolloutOf(pull, rollouts)))} on ${shortNode(pull.node)}`;
+    setTextAndAge(byId("slowest-remark"), `${what} · ${explanation(pull)} · `, pull.started_at);
+  } else {
+    setText(byId("slowest-remark"), rollouts.length > 0 ? "no pull has completed" : "no pulls by containerd yet");
+  }
 }
 
-function show(list, rollouts) {
-  showTile(rollouts, Date.parse(list.now));
+function show() {
+  showTile();
   byId("pulls-empty").hidden = rollouts.length > 0;
   byId("pulls-body").hidden = rollouts.length === 0;
   const missing = list.missing.filter((one) => one.reason !== "truncated"); // Those have sent their latest pulls.
@@ -63,16 +95,19 @@ function show(list, rollouts) {
   setText(byId("pulls-count"), `on ${plural(list.nodes, "node")}${unknown > 0 ? ` · ${unknown} unknown` : ""}`);
   if (rollouts.length === 0) return;
   const shown = current(rollouts);
-  const rows = rollouts.filter((one, place) => place < SHOWN_MAX || one === shown);
-  renew(byId("pulls"), rows, (one) => `${one.image} ${one.start}`, create, (element, one) => {
-    update(element, one, Date.parse(list.now));
+  const first = rollouts.filter((one, place) => place < SHOWN_MAX || one === shown || one.pulls.some(hasFailed));
+  byId("pulls-more").hidden = first.length === rollouts.length;
+  setText(byId("pulls-more"), showsAllRollouts ? "Show fewer" : `Show all ${rollouts.length}`);
+  renew(byId("pulls"), showsAllRollouts ? rollouts : first, (one) => `${one.image} ${one.start}`, create, (element, one) => {
+    update(element, one);
     element.firstElementChild.setAttribute("aria-pressed", String(one === shown));
     element.firstElementChild.onclick = () => {
       chosen = one;
-      show(list, rollouts);
+      show();
+      byId("rollout").scrollIntoView({ block: "nearest" }); // On a narrow screen, it is below the list.
     };
   });
-  timeline(shown, missing);
+  timeline(shown, missing, showsAllNodes);
 }
 
 function create() {
@@ -81,14 +116,14 @@ function create() {
   return make("li", {}, make("button", { type: "button", attributes: { "aria-controls": "rollout" } }, make("code"), bar, facts));
 }
 
-function update(element, rollout, now) {
+function update(element, rollout) {
   const [name, bar, facts] = element.firstElementChild.children;
   const main = mainPulls(rollout);
   setText(name, shortName(nameOf(rollout)));
   split(bar, added(rollout.pulls.map((one) => one.bytes), PULL_SOURCES), PULL_SOURCES);
   const size = Math.max(...main.map((one) => total(one.bytes, PULL_SOURCES)));
   const nodes = `${rollout.isPartial ? "at least " : ""}${plural(main.length, "node")}`;
-  setText(facts.firstElementChild, [ago(rollout.pulls.at(-1).started_at, now), nodes, size > 0 ? bytes(size) : ""].filter(Boolean).join(" · "));
+  setTextAndAge(facts.firstElementChild, `${nodes} · ${size > 0 ? `${bytes(size)} · ` : ""}`, rollout.pulls.at(-1).started_at);
   setText(facts.lastElementChild, outcome(main));
   facts.lastElementChild.dataset.state = main.some(hasFailed) ? "failed" : "";
 }

@@ -1,7 +1,7 @@
 // Sources of bytes. Each has a name in the API and in the style sheet, a word for legends, and one for sentences.
 
 import { bytes } from "./format.js";
-import { make } from "./dom.js";
+import { make, renew } from "./dom.js";
 
 const CACHE = ["cache", "local cache", "from local cache"];
 const PREPARED = ["prepared", "prepared", "prepared"];
@@ -32,6 +32,16 @@ export function delivered({ served, balance }) {
   return { ...served, prepared: Math.max(0, balance.delivered + balance.repeated - total(served)) };
 }
 
+// Such as "1.00 MiB from peers, 2.00 MiB from upstream"; empty without bytes.
+export function bySource(counts, sources) {
+  return sources.filter(([name]) => counts[name] > 0).map(([name, , words]) => `${bytes(counts[name])} ${words}`).join(", ");
+}
+
+// Explains the colours of these sources.
+export function legend(list, sources) {
+  renew(list, sources, ([source]) => source, ([source, words]) => make("li", {}, make("i", { dataset: { source } }), words), () => {});
+}
+
 // A bar that is split by source; `whole` is what its full length stands for.
 export function split(bar, counts, sources, whole = total(counts, sources)) {
   if (bar.children.length !== sources.length) {
@@ -40,8 +50,7 @@ export function split(bar, counts, sources, whole = total(counts, sources)) {
   sources.forEach(([name], place) => {
     bar.children[place].style.width = whole > 0 ? `${(100 * counts[name]) / whole}%` : "0";
   });
-  const parts = sources.filter(([name]) => counts[name] > 0).map(([name, , words]) => `${bytes(counts[name])} ${words}`);
-  const text = parts.join(", ") || "nothing yet";
+  const text = bySource(counts, sources) || "nothing yet";
   if (bar.getAttribute("aria-label") !== text) {
     bar.setAttribute("aria-label", text);
     bar.title = text;

@@ -2,22 +2,23 @@
 
 import { byId, setText } from "./dom.js";
 import { bytes, duration, plural, share } from "./format.js";
+import { isUnreachable } from "./freshness.js";
 
 const VERDICTS = { alive: "Healthy", alone: "No peers", unknown: "Partly unknown", warning: "Needs attention", failed: "Needs repair" };
 
-export function summary(status, members, report) {
+export function summary(status, { members, not_joined: notJoined }, report) {
   head(status);
   health(status, members, report);
-  const loads = members.filter((member) => member.load).map((member) => member.load);
-  const sum = (name) => loads.reduce((count, load) => count + load.balance[name], 0);
-  saved(sum("delivered"), sum("upstream"), sum("bypassed"), sum("unused_prepared"));
+  saved(members.filter((member) => member.load || member.state !== "left"), notJoined);
   stored(status);
 }
 
 function head({ node }) {
-  document.title = `peerd: ${node.name}`;
+  document.title = `peerd: ${node.name}${isUnreachable() ? " (unreachable)" : ""}`;
+  setText(byId("unreachable-node"), node.name);
   setText(byId("node-name"), node.name);
-  const facts = [node.zone, node.state, `up ${duration(node.uptime_seconds)}`, `version ${node.version}`];
+  const running = isUnreachable() ? [] : [node.state, `up ${duration(node.uptime_seconds)}`];
+  const facts = [node.zone, ...running, `version ${node.version}`];
   setText(byId("node-facts"), facts.filter(Boolean).join(" · "));
 }
 
@@ -27,8 +28,9 @@ function health(status, members, report) {
   const alone = status.node.membership === "alone";
   const unknown = report.unknown.reduce((count, one) => count + one.nodes.length, 0);
   const state = stateOf(counts, report, alone);
-  byId("tile-health").dataset.state = state;
-  setText(byId("health"), losses(counts) ?? VERDICTS[state]);
+  const verdict = losses(counts) ?? VERDICTS[state];
+  byId("tile-health").dataset.state = isUnreachable() ? "unknown" : state;
+  setText(byId("health"), isUnreachable() ? "Unknown" : verdict);
   const zones = new Set(members.filter((member) => member.state === "alive").map((member) => member.zone)).size;
   const found = report.findings.length > 0 ? plural(report.findings.length, "finding") : "";
   const remarks = alone
@@ -40,7 +42,8 @@ function health(status, members, report) {
         zones > 1 ? `${zones} zones` : "",
         counts.left > 0 ? `${counts.left} left` : "",
       ];
-  setText(byId("health-remark"), remarks.filter(Boolean).join(" · "));
+  const last = isUnreachable() ? `last known: ${verdict.toLowerCase()}` : "";
+  setText(byId("health-remark"), [last, ...remarks].filter(Boolean).join(" · "));
 }
 
 function losses({ alive, failed, absent }) {
@@ -55,7 +58,14 @@ function stateOf(counts, report, alone) {
   return alone ? "alone" : "alive";
 }
 
-function saved(got, upstream, bypassed, unused) {
+// Only members that have responded to the node's last poll have a `load`.
+function saved(members, notJoined) {
+  const balances = members.filter((member) => member.load).map((member) => member.load.balance);
+  const sum = (name) => balances.reduce((count, balance) => count + balance[name], 0);
+  const [got, upstream, bypassed, unused] = ["delivered", "upstream", "bypassed", "unused_prepared"].map(sum);
+  const nodes = members.length + notJoined.length;
+  const scope = balances.length < nodes ? `only ${balances.length} of ${nodes} nodes` : plural(nodes, "node");
+  setText(byId("saved-scope"), `on ${scope}, since peerd started there`);
   setText(byId("saved"), share(Math.max(0, got - upstream), got));
   const remarks = [
     got + upstream > 0 ? `${bytes(got)} served, ${bytes(upstream)} downloaded from upstream` : "no requests yet",
@@ -68,5 +78,5 @@ function saved(got, upstream, bypassed, unused) {
 // The cache drops a layer that containerd keeps, so it may be empty on a node that shares much.
 function stored({ cache, containerd }) {
   const inContainerd = containerd.blobs > 0 ? `${bytes(containerd.size_bytes)} in containerd, ` : "";
-  setText(byId("stored"), `${inContainerd}${bytes(cache.used_bytes)} in the cache`);
+  setText(byId("stored"), `this node has ${inContainerd}${bytes(cache.used_bytes)} in the cache`);
 }

@@ -1,13 +1,13 @@
 // Light, dark, or the system's setting.
 
 import { byId } from "./dom.js";
+import { recall, remember } from "./preferences.js";
 
 const THEMES = { system: ["◐", "system setting"], light: ["☀", "light"], dark: ["☾", "dark"] };
-const NAME = "peerd-theme";
 
 export function theme(changed) {
   const button = byId("theme");
-  const stored = localStorage.getItem(NAME);
+  const stored = recall("theme");
   let current = stored !== null && stored in THEMES ? stored : "system";
 
   function apply() {
@@ -22,7 +22,7 @@ export function theme(changed) {
   button.addEventListener("click", () => {
     const names = Object.keys(THEMES);
     current = names[(names.indexOf(current) + 1) % names.length];
-    localStorage.setItem(NAME, current);
+    remember("theme", current);
     apply();
     changed();
   });

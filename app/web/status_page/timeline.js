@@ -1,18 +1,20 @@
-// A rollout as a picture: a row for each node, and in it a bar for each pull, all on one time axis.
+// A rollout as a picture: a row for each node, and in it a bar for each pull, all on one time axis. A row unfolds to its pulls.
 
 import { byId, make, renew, setText } from "./dom.js";
-import { names, plural, seconds, shortName, shortNode } from "./format.js";
+import { names, plural, seconds, shortName, shortNode, timeOfDay } from "./format.js";
 import { byNode, hasFailed, mainPull, nameOf } from "./rollouts.js";
-import { added, PULL_SOURCES, split, total } from "./sources.js";
+import { added, bySource, legend, PULL_SOURCES, split, total } from "./sources.js";
 
 const NODES_MAX = 20;
 const STEPS = [0.1, 0.2, 0.5, 1, 2, 5, 10, 15, 30, 60, 120, 300, 600, 900, 1800, 3600, 7200, 21600, 86400];
 const TICKS_MAX = 5;
 
 // `missing` are the nodes that did not respond.
-export function timeline(rollout, missing) {
+export function timeline(rollout, missing, showsAll) {
   const nodes = [...byNode(rollout)].map(([node, pulls]) => ({ node, label: shortNode(node), pulls }));
-  const shown = mostRelevant(nodes);
+  const shown = showsAll ? nodes : mostRelevant(nodes);
+  byId("rollout-more").hidden = nodes.length <= NODES_MAX;
+  setText(byId("rollout-more"), showsAll ? "Show fewer nodes" : `Show all ${nodes.length} nodes`);
   const duration = rollout.end - rollout.start;
   const step = STEPS.find((one) => duration <= one * TICKS_MAX) ?? duration / TICKS_MAX;
   const steps = Math.max(1, Math.ceil(duration / step));
@@ -20,7 +22,7 @@ export function timeline(rollout, missing) {
   byId("rollout").style.setProperty("--steps", steps);
 
   setText(byId("rollout-name"), shortName(nameOf(rollout)));
-  const began = new Date(rollout.start * 1000).toLocaleTimeString([], { hour12: false });
+  const began = timeOfDay(rollout.start * 1000);
   const part = shown.length < nodes.length ? `, the ${shown.length} slowest shown` : "";
   setText(byId("rollout-facts"), `from ${began}, ${seconds(duration)} for ${plural(nodes.length, "node")}${part}`);
   byId("rollout-private").hidden = rollout.pulls.some((one) => one.image !== null);
@@ -33,15 +35,16 @@ export function timeline(rollout, missing) {
   });
   const sum = added(shown.flatMap((row) => row.pulls.map(drawn)), PULL_SOURCES);
   const hasTail = shown.some((row) => row.pulls.some((pull) => pull.last_byte_seconds !== null));
-  const legend = [...PULL_SOURCES.filter(([source]) => sum[source] > 0), ...(hasTail ? [["unpacking", "unpacking after the last byte"]] : [])];
-  renew(byId("rollout-legend"), legend, ([source]) => source, ([source, words]) => make("li", {}, make("i", { dataset: { source } }), words), () => {});
+  const tail = hasTail ? [["unpacking", "unpacking after the last byte"]] : [];
+  legend(byId("rollout-legend"), [...PULL_SOURCES.filter(([source]) => sum[source] > 0), ...tail]);
 }
 
-// Of many nodes, those that have failed or took longest, in their order.
+// Of many nodes, those that have failed or took longest, and those that the reader has unfolded, in their order.
 function mostRelevant(nodes) {
+  const unfolded = new Set([...document.querySelectorAll("#rollout-nodes > :has([open])")].map((row) => row.dataset.key));
   const weight = ({ pulls }) => (hasFailed(pulls.at(-1)) ? Number.MAX_VALUE : Math.max(...pulls.map((one) => one.seconds)));
   const worst = new Set([...nodes].sort((one, other) => weight(other) - weight(one)).slice(0, NODES_MAX));
-  return nodes.filter((one) => worst.has(one));
+  return nodes.filter((one) => worst.has(one) || unfolded.has(one.node));
 }
 
 const percent = (part, whole) => `${whole > 0 ? (100 * part) / whole : 100}%`;
@@ -52,19 +55,26 @@ function drawn({ bytes }) {
   return total(loaded, PULL_SOURCES) > 0 ? loaded : bytes;
 }
 
-function create({ node, label }) {
-  const result = make("p", {}, make("b"), " ", make("span"));
-  return make("li", {}, make("span", { className: "node", title: node }, label), make("div", { className: "lane" }), result);
+function create({ label }) {
+  const result = make("span", { className: "result" }, make("b"), " ", make("span"));
+  const summary = make("summary", {}, make("span", { className: "node" }, label), make("span", { className: "lane" }), result);
+  return make("li", {}, make("details", {}, summary, make("div", { className: "attempts" }, make("p"), make("ol"))));
 }
 
-function update(element, { pulls }, axis) {
-  const [, lane, result] = element.children;
+function update(element, { node, pulls }, axis) {
+  const [summary, attempts] = element.firstElementChild.children;
+  const [, lane, result] = summary.children;
   const main = mainPull(pulls);
+  const failures = pulls.filter((one) => one !== main && hasFailed(one)).length;
   element.dataset.state = main?.state ?? "missing";
   setText(result.firstElementChild, main ? seconds(main.seconds) : "unknown");
-  setText(result.lastElementChild, main ? explanation(main) : "no response");
-  result.title = result.textContent;
-  const createBar = () => make("div", { className: "bar" }, make("div", { className: "split", attributes: { role: "img" } }));
+  setText(result.lastElementChild, main ? explanation(main) + (failures > 0 ? ` · ${plural(failures, "other pull")} failed` : "") : "no response");
+  setText(attempts.firstElementChild, main ? `${plural(pulls.length, "pull")} on ${node}:` : `No response from ${node}.`);
+  renew(attempts.lastElementChild, pulls, (pull) => pull.started_at, () => make("li"), (line, pull) => {
+    line.dataset.state = pull.state;
+    setText(line, description(pull));
+  });
+  const createBar = () => make("span", { className: "bar" }, make("span", { className: "split", attributes: { role: "img" } }));
   renew(lane, pulls, (pull) => pull.started_at, createBar, (bar, pull) => {
     bar.dataset.state = pull.state;
     bar.style.left = percent(pull.start - axis.start, axis.length);
@@ -72,6 +82,11 @@ function update(element, { pulls }, axis) {
     bar.firstElementChild.style.width = percent(pull.last_byte_seconds ?? pull.seconds, pull.seconds);
     split(bar.firstElementChild, drawn(pull), PULL_SOURCES);
   });
+}
+
+function description(pull) {
+  const sources = bySource(pull.bytes, PULL_SOURCES) || "no bytes";
+  return [timeOfDay(pull.started_at), seconds(pull.seconds), explanation(pull), sources].join(" · ");
 }
 
 // Why a pull took its time, or failed.

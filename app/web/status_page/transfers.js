@@ -1,8 +1,9 @@
 // Responses to clients of this node: those in progress, and the last complete ones.
 
+import { setTextAndAge } from "./clock.js";
 import { byId, make, renew, setText } from "./dom.js";
-import { ago, bytes, rate, share, shortKey, shortName } from "./format.js";
-import { SOURCES, split } from "./sources.js";
+import { bytes, rate, share, shortKey, shortName } from "./format.js";
+import { bySource, SOURCES, split } from "./sources.js";
 
 const ENDED_SHOWN = 6;
 const METADATA_BYTES_MAX = 64 * 1024;
@@ -35,9 +36,13 @@ function update(element, one) {
   split(bar, one.source_bytes, SOURCES, one.total_bytes ?? one.done_bytes);
   state.dataset.state = one.state;
   setText(state, one.closed_by_client ? "closed by client" : STATES[one.state]);
-  const whole = one.total_bytes === null ? "" : ` of ${bytes(one.total_bytes)}`;
-  const is_active = one.state === "running" || one.state === "waiting";
-  setText(amount, is_active || one.state === "broken" || one.closed_by_client ? `${bytes(one.done_bytes)}${whole}${one.total_bytes ? ` · ${share(one.done_bytes, one.total_bytes)}` : ""}` : bytes(one.done_bytes));
-  setText(speed, is_active ? rate(one.rate_bytes_per_second) : `${rate(one.rate_bytes_per_second)} · ${ago(one.started_at)}`);
+  const isActive = one.state === "running" || one.state === "waiting";
+  const sources = bySource(one.source_bytes, SOURCES);
+  const isWhole = !isActive && one.state !== "broken" && !one.closed_by_client;
+  setText(amount, isWhole ? sources || bytes(0) : [progress(one), sources].filter(Boolean).join(" · "));
+  setTextAndAge(speed, `${rate(one.rate_bytes_per_second)} · began `, one.started_at);
 }
 
+function progress({ done_bytes: done, total_bytes: whole }) {
+  return whole ? `${bytes(done)} of ${bytes(whole)} · ${share(done, whole)}` : bytes(done);
+}
