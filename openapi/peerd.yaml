@@ -1,7 +1,7 @@
 # The HTTP API of one node, on `--http-addr`. scripts/generate_api.py (`make generate`) generates app/api/ from this file, and nodes serve it
 # unchanged at /openapi.json.
 #
-# Extensions, all for the generator:
+# Extensions, for the generator and for app/web/api_docs/docs.js:
 #   x-handler            operation: the function in app/routes/<tag>.py that handles it; default: the operationId. Operations of a path
 #                        with the same handler become one route, so that `Allow` is complete.
 #   x-takes-slashes      path parameter: its value may contain unescaped slashes, which OpenAPI cannot express.
@@ -456,10 +456,15 @@ paths:
       tags: [login]
       summary: Get a token for a form
       description: |
-        The same with OAuth 2, which containerd tries first. The body is a URL-encoded form with `service`, and either
-        `grant_type=password` with `username` and `password`, or `grant_type=refresh_token` with an identity token in `refresh_token`.
+        The same with OAuth 2, which containerd tries first.
       parameters:
         - $ref: "#/components/parameters/CorrelationId"
+      requestBody:
+        required: true
+        content:
+          application/x-www-form-urlencoded:
+            schema: { $ref: "#/components/schemas/TokenForm" }
+            example: { service: ghcr.io, grant_type: password, username: user, password: secret }
       responses: *token_responses
 
   /v2/:
@@ -704,7 +709,7 @@ paths:
           examples:
             file:
               summary: a file of a model
-              value: sentence-transformers/all-MiniLM-L6-v2/resolve/main/model.safetensors
+              value: sentence-transformers/all-MiniLM-L6-v2/resolve/main/config.json
             list:
               summary: the files of a data set
               value: api/datasets/rajpurkar/squad/tree/main?recursive=true
@@ -786,6 +791,12 @@ paths:
           example: api/models/sentence-transformers/all-MiniLM-L6-v2/paths-info/main
         - $ref: "#/components/parameters/Authorization"
         - $ref: "#/components/parameters/CorrelationId"
+      requestBody:
+        required: true
+        content:
+          application/x-www-form-urlencoded:
+            schema: { $ref: "#/components/schemas/PathsForm" }
+            example: { paths: config.json }
       security: *optional_credential
       responses:
         "200":
@@ -1277,24 +1288,27 @@ paths:
         - name: key
           in: path
           required: true
-          description: A key from `/api/v1/contents`, or an image reference or URL that is percent-encoded as a whole.
+          description: A key from `/api/v1/contents`, an image reference, or a URL. In the path, it is percent-encoded as a whole.
           x-takes-slashes: true
           schema: { type: string }
           examples:
+            nothing:
+              summary: a digest that removes nothing
+              value: sha256:0000000000000000000000000000000000000000000000000000000000000000
             digest:
               summary: a digest
               value: sha256:c3229003e05185baa8b2ef8e9cca3c84f2827acc4dd50bcf888ea48a5a67aa90
             image:
               summary: an image reference
-              value: docker.io%2Flibrary%2Fapp%3Av1
+              value: docker.io/library/app:v1
             url:
               summary: a URL
-              value: https%3A%2F%2Faccount.blob.core.windows.net%2Flayers%2Fhello.txt
+              value: https://account.blob.core.windows.net/layers/hello.txt
         - name: all_nodes
           in: query
           description: Remove it from all live members, not only from this node. If the node has a `--tls-key`, this needs `X-Peerd-Key-Proof`.
           schema: { type: boolean, default: false }
-          example: true
+          example: false
         - $ref: "#/components/parameters/KeyProof"
         - $ref: "#/components/parameters/CorrelationId"
       responses:
@@ -1545,6 +1559,23 @@ paths:
             text/html:
               schema: { type: string }
               example: "<!doctype html><title>peerd: the API</title>…"
+
+  /docs/:
+    get:
+      operationId: get_docs_with_slash
+      tags: [docs]
+      summary: Go to the API documentation
+      parameters:
+        - $ref: "#/components/parameters/CorrelationId"
+      responses:
+        "307":
+          description: The documentation is at `/docs`.
+          headers:
+            <<: *common_headers
+            Location:
+              description: A relative URL, so that a proxy may add a path prefix.
+              schema: { type: string }
+              example: ../docs
 
   /docs/assets/{file}:
     get:
@@ -3017,6 +3048,24 @@ components:
       properties:
         event: { type: string, enum: [images], description: The event's name. }
         data: { $ref: "#/components/schemas/ImageList" }
+
+    TokenForm:
+      type: object
+      description: A login with OAuth 2.
+      required: [service, grant_type]
+      properties:
+        service: { type: string, description: The registry that the token is for., examples: [ghcr.io] }
+        grant_type: { type: string, description: "`password` or `refresh_token`.", examples: [password] }
+        username: { type: string, description: "With `password`, the user's name.", examples: [user] }
+        password: { type: string, description: "With `password`, the user's password.", examples: [secret] }
+        refresh_token: { type: string, description: "With `refresh_token`, an identity token.", examples: [token] }
+
+    PathsForm:
+      type: object
+      description: The files of a repository to describe.
+      required: [paths]
+      properties:
+        paths: { type: string, description: The path of a file. The field may be repeated., examples: [config.json] }
 
     PreheatRequest:
       type: object

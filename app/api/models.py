@@ -409,6 +409,28 @@ class Image(BaseModel):
     last_at: Annotated[AwareDatetime, Field(description="Time of the latest bytes from upstream, in UTC.")]
 
 
+class TokenForm(BaseModel):
+    """A login with OAuth 2."""
+
+    model_config = ConfigDict(frozen=True)
+    service: Annotated[str, Field(description="The registry that the token is for.", examples=["ghcr.io"])]
+    grant_type: Annotated[str, Field(description="`password` or `refresh_token`.", examples=["password"])]
+    username: Annotated[str | None, Field(description="With `password`, the user's name.", examples=["user"])] = None
+    password: Annotated[str | None, Field(description="With `password`, the user's password.", examples=["secret"])] = (
+        None
+    )
+    refresh_token: Annotated[
+        str | None, Field(description="With `refresh_token`, an identity token.", examples=["token"])
+    ] = None
+
+
+class PathsForm(BaseModel):
+    """The files of a repository to describe."""
+
+    model_config = ConfigDict(frozen=True)
+    paths: Annotated[str, Field(description="The path of a file. The field may be repeated.", examples=["config.json"])]
+
+
 class NodeCount(RootModel[int]):
     """A number of nodes."""
 

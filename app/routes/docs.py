@@ -1,7 +1,7 @@
 """The API's documentation, for programs (`/openapi.json`) and for people (`/docs`, which is Swagger UI)."""
 
 from starlette.requests import Request
-from starlette.responses import FileResponse, Response
+from starlette.responses import FileResponse, RedirectResponse, Response
 
 from app.routes.static import APP, Site
 
@@ -11,6 +11,11 @@ _SITE = Site(APP / "web" / "api_docs" / "docs.html", _POLICY, {})
 
 get_docs = _SITE.page
 get_docs_asset = _SITE.file
+
+
+async def get_docs_with_slash(_request: Request) -> Response:
+    """Redirect `/docs/` to `/docs`, because the page's relative links work only there."""
+    return RedirectResponse("../docs")
 
 
 async def get_openapi(_request: Request) -> Response:

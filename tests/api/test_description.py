@@ -36,6 +36,7 @@ ROUTES = {
     "/readyz": READ,
     "/metrics/prometheus": {"get"},
     "/docs": {"get"},
+    "/docs/": {"get"},
     "/docs/assets/{file}": {"get"},
     "/openapi.json": {"get"},
     "/": {"get"},

@@ -153,7 +153,7 @@ async def test_unsupported_method_is_405_with_allow(
     assert handlers.calls == []
 
 
-@pytest.mark.parametrize("path", ["/v1/", "/v2x", "/blobs", "/api/v1", "/api/v2/status", "/docs/", "/favicon.ico"])
+@pytest.mark.parametrize("path", ["/v1/", "/v2x", "/blobs", "/api/v1", "/api/v2/status", "/healthz/", "/favicon.ico"])
 async def test_unknown_route_is_404(node: AsyncClient, handlers: Any, path: str) -> None:
     assert (await node.get(path)).status_code == 404
     assert handlers.calls == []

@@ -17,6 +17,13 @@ async def get_docs(request: Request) -> Response:
     return await docs.get_docs(request)
 
 
+@router.api_route("/docs/", methods=["GET", "HEAD"], response_model=None)
+async def get_docs_with_slash(request: Request) -> Response:
+    """Go to the API documentation."""
+    require_exact_path(request)
+    return await docs.get_docs_with_slash(request)
+
+
 @router.api_route("/docs/assets/{file}", methods=["GET", "HEAD"], response_model=None)
 async def get_docs_asset(request: Request, file: str) -> Response:
     """Get a file of the API documentation."""
