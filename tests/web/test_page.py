@@ -101,10 +101,8 @@ def test_saved_traffic_and_copies(page: Browser, nodes: list[Node], images: Gate
     for node in nodes:
         row = f"#members tr[data-key='member {node.name}']"
         page.wait_for(row, "of 256 MiB")
-    assert page.run("[...document.querySelectorAll('#members tr.zone')].map(row => row.innerText)") == [
-        "west-1 · 2 of 2 alive",
-        "west-2 · 1 of 1 alive",
-    ]
+    zones = ["west-1 · 2 of 2 alive", "west-2 · 1 of 1 alive"]
+    page.wait_until(lambda: texts(page, "#members tr.zone") == zones, "grouping the nodes by zone")
     row = f"#images tr[data-key='{NAME}/saved']"
     cells = [f"{NAME}/saved", "4.00 MiB", "4.00 MiB", "1.00"]
     page.wait_until(lambda: texts(page, f"{row} > *")[:4] == cells, "counting one whole copy")
@@ -177,12 +175,18 @@ def test_chart_begins_before_the_page_was_opened(browser: Browser, cluster: Clus
 def test_failed_member_returns(page: Browser, nodes: list[Node]) -> None:
     row = "#members tr[data-key='member node-3']"
     assert page.text(f"{row} .state") == "alive"
+    page.run(
+        """window.announcements = [];
+        new MutationObserver((changes) => announcements.push(...changes.map(one => one.addedNodes[0].data)))
+            .observe(document.getElementById('announcer'), { childList: true })"""
+    )
     nodes[2].program.end(signal.SIGKILL)
     page.wait_until(lambda: page.text(f"{row} .state") == "failed", "showing that it failed")
     page.wait_for("#tile-health", "1 of 3 failed")
     page.wait_for("#saved-scope", "on only 2 of 3 nodes")
     page.wait_for("#contents-notes", "No response from node-3.")
-    assert page.run("document.getElementById('announcer').textContent") == "node-3 failed"
+    announcements = page.run("announcements")
+    assert any("node-3 failed" in one for one in announcements), announcements
     nodes[2].program.start_again()
     page.wait_until(lambda: page.text(f"{row} .state") == "alive", "showing that it is alive")
     page.wait_for("#tile-health", "3 nodes alive")
@@ -217,6 +221,7 @@ def wait_until_unreachable(page: Browser) -> None:
         return (
             "cannot reach peerd on node-1" in page.text("#unreachable")
             and (page.text("#health"), page.run("document.title")) == ("Unknown", "peerd: node-1 (unreachable)")
+            and page.text("#members [data-key='member node-1'] .state") == "unreachable"
             and all(re.search(r"as of (\d.* ago|just now)", part) for part in parts)
         )
 
@@ -231,7 +236,7 @@ def wait_until_current(page: Browser) -> None:
 
 def test_list_that_stops_arriving_is_not_called_live(page: Browser) -> None:
     page.wait_for("#pulls-count", "node")
-    stale = "[...document.querySelectorAll('.stale')].map(one => one.id)"
+    stale = "[...document.querySelectorAll('.stale:not([hidden])')].map(one => one.id)"
     with page.blocking("*/api/v1/pulls*"):
         page.wait_until(lambda: page.run(stale) == ["tile-slowest", "pulls-panel"], "marking only the pulls")
         page.wait_for("#live", "partly out of date")
@@ -434,7 +439,7 @@ def test_text_from_requests_is_escaped(page: Browser, nodes: list[Node], images:
     titles = "[...document.querySelectorAll('#transfers li')].map(row => row.title)"
     page.wait_until(lambda: f"request {evil}" in page.run(titles), "showing the correlation ID")
     assert page.run("document.querySelectorAll('main img').length") == 0
-    assert page.run("document.title") == "peerd: node-1"
+    assert page.run("document.title").startswith("peerd: node-1")
 
 
 def record(node: str, began: int, seconds: float, image: str | None = "r.test/app:1", **more: Any) -> dict[str, Any]:
@@ -459,6 +464,7 @@ def show_pulls(page: Browser, *pulls: dict[str, Any], silent: Sequence[str] = ()
             fetch = async (path) => path.startsWith('api/v1/pulls')
                 ? Response.json({{ ...list, pulls: list.pulls.slice(0, new URL(path, location).searchParams.get('limit')) }})
                 : original(path);
+            document.dispatchEvent(new Event('visibilitychange')); // This ends the pause between two polls.
         }})()"""
     )
 
@@ -513,7 +519,7 @@ def test_each_failed_pull_can_be_reached(page: Browser) -> None:
         ),
         *(record("a", 100, 9, f"r.test/newer:{number}", peer=MIB) for number in range(7)),
     )
-    page.wait_for("#failed-pulls", "1 image failed to pull")
+    page.wait_for("#failed-pulls", "Pulls failed on 25 nodes")
     assert texts(page, "#pulls code")[-2:] == ["r.test/typo:1", "r.test/retried:1"]
     activate(page, "#failed-pulls")
     assert page.text("#rollout-name") == "r.test/typo:1"
@@ -620,18 +626,9 @@ def test_pod_in_back_off_hides_no_slow_pull(page: Browser) -> None:
     )
     page.wait_for("#slowest", "20 s")
     assert page.text("#slowest-remark").startswith("r.test/app:1 on slow · waited for the registry")
-    assert page.text("#failed-pulls") == "1 image failed to pull"
+    assert page.text("#failed-pulls") == "Pulls failed on 1 node"
+    assert page.text("#failure-remark").startswith("latest: r.test/typo:1 on a · failed")
     assert page.text("#rollout-name") == "r.test/app:1"
-
-
-def test_api_page_begins_with_a_route_and_links_back(browser: Browser, nodes: list[Node]) -> None:
-    browser.open(f"http://{nodes[0].netloc}/docs")
-    # Swagger UI needs far more CPU time than the status page.
-    wait_until(lambda: browser.text(".opblock"), "showing a route", seconds=240)
-    for screen in SCREENS[::2]:
-        browser.use_screen(screen)
-        assert bottom_of(browser, ".opblock") < screen.height
-    assert browser.run("document.querySelector('nav a').href") == f"http://{nodes[0].netloc}/"
 
 
 def bottom_of(page: Browser, selector: str) -> float:

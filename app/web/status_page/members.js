@@ -2,6 +2,7 @@
 
 import { byId, make, renew, setText } from "./dom.js";
 import { bytes, share } from "./format.js";
+import { isUnreachable } from "./freshness.js";
 import { added, delivered, DELIVERED_SOURCES, legend, split, total } from "./sources.js";
 
 const SHOWN_MAX = 100;
@@ -9,7 +10,8 @@ const before = new Map();
 
 // `notJoined` has the addresses of the nodes that should run peerd, and are no members.
 export function members(known, notJoined) {
-  const list = [...known, ...notJoined.map((name) => ({ name, state: "failed", stateText: "not joined" }))];
+  const current = known.map((member) => (member.me && isUnreachable() ? { ...member, state: "failed", stateText: "unreachable" } : member));
+  const list = [...current, ...notJoined.map((name) => ({ name, state: "failed", stateText: "not joined" }))];
   announce(list);
   const shown = list.length > SHOWN_MAX ? mostRelevant(list) : list;
   setText(byId("members-count"), aliveText(list) + (shown.length < list.length ? `, ${shown.length} shown` : ""));
@@ -83,7 +85,7 @@ function announce(list) {
   const news = [];
   for (const member of list) {
     const was = before.get(member.name);
-    if (before.size > 0 && was !== member.state) news.push(`${member.name} ${member.state === "alive" ? "is alive" : member.state}`);
+    if (before.size > 0 && was !== member.state) news.push(`${member.name} ${member.state === "alive" ? "is alive" : (member.stateText ?? member.state)}`);
   }
   list.forEach((member) => before.set(member.name, member.state));
   if (news.length > 0) byId("announcer").textContent = news.join(", ");

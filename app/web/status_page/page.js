@@ -6,7 +6,7 @@ import { contents } from "./contents.js";
 import { errors } from "./errors.js";
 import { listen } from "./events.js";
 import { findings } from "./findings.js";
-import { failed, received } from "./freshness.js";
+import { failed, isUnreachable, received } from "./freshness.js";
 import { goals } from "./goals.js";
 import { History } from "./history.js";
 import { images } from "./images.js";
@@ -34,6 +34,10 @@ function summed() {
   if (status !== null && known !== null) summary(status, known, report ?? status.report);
 }
 
+function showMembers() {
+  if (known !== null) members(known.members, known.not_joined);
+}
+
 findings((document) => {
   report = document;
   summed();
@@ -53,7 +57,9 @@ const handlers = {
   status(document) {
     status = document;
     setClock(status.node);
+    const hasReturned = isUnreachable();
     received("events");
+    if (hasReturned) showMembers();
     summed();
     errors(document.recent_errors);
     histories.node.add(Date.now() / 1000, { me: document.bytes.served });
@@ -62,7 +68,7 @@ const handlers = {
   members(document) {
     known = document;
     summed();
-    members(known.members, known.not_joined);
+    showMembers();
     const served = known.members.filter((member) => member.load).map((member) => [member.name, member.load.served]);
     histories.cluster.add(Date.now() / 1000, Object.fromEntries(served));
   },
@@ -75,4 +81,5 @@ const handlers = {
 listen(handlers, () => {
   failed("events");
   summed();
+  showMembers();
 });

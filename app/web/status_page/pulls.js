@@ -41,11 +41,11 @@ export function pulls() {
     showsAllNodes = !showsAllNodes;
     show();
   });
-  byId("failed-pulls").addEventListener("click", showFailure);
+  byId("failed-pulls").addEventListener("click", unfoldFailure);
 }
 
-function showFailure() {
-  chosen = rollouts.find(isFailing);
+function unfoldFailure() {
+  chosen = rolloutOf(latestFailure(), rollouts);
   show();
   byId("pulls-panel").open = true;
   const row = document.querySelector("#rollout-nodes > :is([data-state=failed], [data-state=abandoned]) > details");
@@ -66,28 +66,35 @@ async function complete(rollouts) {
 
 const rolloutOf = (pull, rollouts) => rollouts.find((one) => one.pulls.includes(pull));
 const mainPulls = (rollout) => [...byNode(rollout).values()].map(mainPull);
-const isFailing = (rollout) => mainPulls(rollout).some(hasFailed);
+const latestFailure = () => rollouts.flatMap(mainPulls).filter(hasFailed).reduce((one, other) => (other.start > one.start ? other : one));
 
 function current(rollouts) {
   return rollouts.find((one) => chosen !== null && isSame(one, chosen)) ?? rolloutOf(slowestPull(rollouts), rollouts) ?? rollouts[0];
 }
 
+function showFailures() {
+  const failed = rollouts.flatMap(mainPulls).filter(hasFailed);
+  byId("failures").hidden = failed.length === 0;
+  if (failed.length === 0) return;
+  setText(byId("failed-pulls"), `Pulls failed on ${plural(new Set(failed.map((one) => one.node)).size, "node")}`);
+  describe(byId("failure-remark"), latestFailure(), "latest: ");
+}
+
+function describe(element, pull, prefix = "") {
+  const what = `${shortName(nameOf(rolloutOf(pull, rollouts)))} on ${shortNode(pull.node)}`;
+  setTextAndAge(element, `${prefix}${what} · ${explanation(pull)} · `, pull.started_at);
+}
+
 function showTile() {
-  const failed = new Set(rollouts.filter(isFailing).map((one) => one.image)).size;
-  byId("failed-pulls").hidden = failed === 0;
-  setText(byId("failed-pulls"), `${plural(failed, "image")} failed to pull`);
   const pull = slowestPull(rollouts);
   setText(byId("slowest"), pull ? seconds(pull.seconds) : "–");
-  if (pull) {
-    const what = `${shortName(nameOf(rolloutOf(pull, rollouts)))} on ${shortNode(pull.node)}`;
-    setTextAndAge(byId("slowest-remark"), `${what} · ${explanation(pull)} · `, pull.started_at);
-  } else {
-    setText(byId("slowest-remark"), rollouts.length > 0 ? "no pull has completed" : "no pulls by containerd yet");
-  }
+  if (pull) describe(byId("slowest-remark"), pull);
+  else setText(byId("slowest-remark"), rollouts.length > 0 ? "no pull has completed" : "no pulls by containerd yet");
 }
 
 function show() {
   showTile();
+  showFailures();
   byId("pulls-empty").hidden = rollouts.length > 0;
   byId("pulls-body").hidden = rollouts.length === 0;
   const missing = list.missing.filter((one) => one.reason !== "truncated"); // Those have sent their latest pulls.
