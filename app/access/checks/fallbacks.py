@@ -4,6 +4,7 @@ The access records decide what the client may read. `app.access.outages` decides
 """
 
 import logging
+import time
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
@@ -18,7 +19,7 @@ from app.access.request import AccessRequest, ContentVersion, Kept, StaleKind, U
 from app.access.rules.decision import ANONYMOUS, Allowed, Denied, Identity, Knowledge, LastFailure
 from app.content.key import ContentKey
 from app.content.location import FileAtUrl
-from app.errors import ContentUnknown, PeerdError, UpstreamDenied
+from app.errors import ContentUnknown, PeerdError, UpstreamDenied, anew
 from app.observability.metrics import Metrics
 from app.response_date import ResponseDate
 
@@ -53,6 +54,9 @@ class Fallbacks:
         consulted: dict[ContentKey, Knowledge] = {}
         denied = Denied.UNKNOWN
         for identity in dict.fromkeys((request.client, *request.identities, request.client.plain, ANONYMOUS)):
+            if identity.expires_at <= time.time():
+                denied = Denied.EXPIRED
+                continue
             version = request.digest_version or await lookup.last_known(identity)
             if version is None or (key := version.key) is None:
                 continue
@@ -152,6 +156,8 @@ class Fallbacks:
         verdict: Allowed,
         reason: PeerdError,
     ) -> ContentVersion[T]:
+        if identity.expires_at <= time.time():  # A fallback may be served, and reused, some seconds after it was found.
+            raise anew(reason)
         version = version.with_size(verdict.size)
         await check_size(request, lookup, version)
         await self.record_source.record_use(request, identity, known, verdict)

@@ -4,6 +4,7 @@
 does the same for models.
 """
 
+import time
 from abc import abstractmethod
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
@@ -251,8 +252,10 @@ class FileLookup(UpstreamLookup[ResolvedFile]):
         """Return how old a cached response may be when this URL is resolved without the client's headers.
 
         A file on the keep list is checked again even if it is immutable, so that the node notices when upstream deletes
-        it.
+        it. No response is reused for an expired signature.
         """
+        if self._request.client.expires_at <= time.time():
+            return Reuse(0.0)
         policy = self._authorizer.policy
         seconds = self._blob_finder.resolver.ttl_seconds
         is_public = asked.plain.is_anonymous and not self._authorizer.cluster_records.has_anonymous_denial(

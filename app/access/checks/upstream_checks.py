@@ -3,6 +3,7 @@
 The table "What a response does" in `app.access` lists the effect of each response.
 """
 
+import time
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass, replace
@@ -59,9 +60,10 @@ class UpstreamChecks:
         """Return the requested version if the request has a digest and `identity` is already authorized; else None.
 
         The version has the size that upstream has reported. An anonymous request uses the stored public grant, however
-        old it is, if the policy has `shares_results`. Other requests use the check cache.
+        old it is, if the policy has `shares_results`. Other requests use the check cache, unless their signature has
+        expired.
         """
-        if request.digest_version is None or request.key is None:
+        if request.digest_version is None or request.key is None or identity.expires_at <= time.time():
             return None
         if identity == ANONYMOUS and self.policy.shares_results:
             return request.public_version(self.cluster_records.record(request.key))

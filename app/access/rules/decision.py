@@ -5,6 +5,7 @@ the record that upstream has authorized an identity. A scope is a repository or 
 identity within a scope.
 """
 
+import math
 from collections.abc import Container, Iterable
 from dataclasses import dataclass, field, replace
 from enum import Enum, StrEnum, auto
@@ -18,6 +19,7 @@ from app.content.key import ContentKey
 from app.content.names import Name
 from app.content.pull_token import unwrapped
 from app.content.requester import Requester
+from app.content.signature_expiry import expires_at
 from app.errors import ContentUnknown, PeerdError, UpstreamDenied
 
 
@@ -48,6 +50,15 @@ class Identity:
         (`PullToken`).
         """
         return credential_of(unwrapped(self.secret), self.headers)
+
+    @property
+    def expires_at(self) -> float:
+        """When `signature` expires, in seconds since the epoch; infinite if that is unknown.
+
+        After that time, only a new response from upstream authorizes this identity. Upstream is still asked, because
+        this node's clock may be wrong.
+        """
+        return math.inf if self.signature is None else expires_at(self.signature)
 
     @property
     def plain(self) -> "Identity":
@@ -204,6 +215,7 @@ class Denied(StrEnum):
     UNKNOWN = "peerd has no record that this client may read it"
     CREDENTIAL = "upstream has refused this credential"
     ANONYMOUS = "upstream has refused an anonymous request for it"
+    EXPIRED = "the URL's signature has expired"
 
 
 Verdict = Allowed | Denied
