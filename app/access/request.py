@@ -6,6 +6,7 @@ The authorizer (`checks.authorizer`) takes an `AccessRequest`, which describes w
 This module also has `Kept`, the interface through which this package learns about the content on the keep list.
 """
 
+import math
 from abc import ABC, abstractmethod
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
@@ -52,6 +53,7 @@ class ContentVersion(Generic[T]):
         response_date: when upstream resolved the URL or model revision to this version; None if the content was
             requested by digest, or is not cached.
         visibility: whether the version is already known to be public or private, without any access record.
+        usable_until: after this time, in seconds since the epoch, upstream forbids serving the version as a fallback.
     """
 
     key: ContentKey | None
@@ -59,13 +61,14 @@ class ContentVersion(Generic[T]):
     size: int | None = None
     response_date: ResponseDate | None = None
     visibility: Visibility = Visibility.UNKNOWN
+    usable_until: float = math.inf
 
     def with_size(self, size: int | None) -> "ContentVersion[T]":
         """Return a copy of this version with another size.
 
         This runs for every request, and `dataclasses.replace` would be slow.
         """
-        return ContentVersion(self.key, self.details, size, self.response_date, self.visibility)
+        return ContentVersion(self.key, self.details, size, self.response_date, self.visibility, self.usable_until)
 
 
 @dataclass(frozen=True, slots=True)

@@ -20,6 +20,7 @@ StatusAndHeaders = tuple[int, Mapping[str, str]]
 
 _Restriction = Literal["must-revalidate", "no-store", "private"]
 _RESTRICTIONS: tuple[_Restriction, ...] = ("must-revalidate", "no-store", "private")
+_FORBID_STALE = frozenset({"must-revalidate", "proxy-revalidate", "s-maxage", "no-store"})  # Section 5.2.2.
 _TEMPORARY_REDIRECTS = (302, 303, 307)
 _SECONDS_MAX = 2**31  # Section 1.2.2.
 _OF_ONE_RESPONSE = re.compile(r"expires|surrogate-control|.+-cache-control")
@@ -35,6 +36,8 @@ class Freshness:
         is_immutable: whether each response is `immutable` (RFC 8246), has a lifetime, and is not `private`.
         is_redirected: whether there was a redirect, so that the file's headers belong to another URL.
         restrictions: which of `must-revalidate`, `no-store` and `private` occur in any of the responses.
+        forbids_stale: whether any of the responses forbids a shared cache to use it after its lifetime, even if
+            upstream cannot be reached (section 4.2.4).
     """
 
     shared_seconds: Count | None = None
@@ -42,6 +45,7 @@ class Freshness:
     is_immutable: bool = False
     is_redirected: bool = False
     restrictions: tuple[_Restriction, ...] = ()
+    forbids_stale: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -73,6 +77,20 @@ def fresh_seconds(freshness: Freshness, reuse: Reuse, *, seen_at: float, now: fl
     return max(0.0, lifetime - age)
 
 
+def usable_until(freshness: Freshness, *, seen_at: float) -> float:
+    """Return the time until which a response from the time `seen_at` may be used if upstream cannot be reached."""
+    if not freshness.forbids_stale:
+        return math.inf
+    return seen_at + freshness.shared_seconds if freshness.shared_seconds else -math.inf
+
+
+def for_storage(freshness: Freshness) -> Fields:
+    """Return the headers to store with a file, so that `of_unknown_chain` leads to the same `usable_until`."""
+    if not freshness.forbids_stale:
+        return ()
+    return (("cache-control", f"must-revalidate, s-maxage={freshness.shared_seconds or 0}"),)
+
+
 def of_request(cache_control: str, pragma: str, *, now: float) -> float | None:
     """Return the time of the oldest response that a request with these headers accepts (section 5.2.1).
 
@@ -93,6 +111,7 @@ def of_chain(chain: Sequence[StatusAndHeaders], *, asked_at: float, now: float) 
         is_immutable=all(one.is_immutable for one in each),
         is_redirected=len(each) > 1,
         restrictions=tuple(sorted({name for one in each for name in one.restrictions})),
+        forbids_stale=any(one.forbids_stale for one in each),
     )
 
 
@@ -161,7 +180,8 @@ def _of_response(status: int, headers: Mapping[str, str], asked_at: float, now: 
         own = 0
     restrictions = tuple(name for name in _RESTRICTIONS if directives.get(name) == "")
     is_immutable = "immutable" in directives and bool(shared) and "private" not in restrictions
-    return Freshness(shared, own, is_immutable, restrictions=restrictions)
+    forbids_stale = directives.get("no-cache") == "" or not _FORBID_STALE.isdisjoint(directives)
+    return Freshness(shared, own, is_immutable, restrictions=restrictions, forbids_stale=forbids_stale)
 
 
 def _shortest(lifetimes: Iterable[int | None]) -> int | None:

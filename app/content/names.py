@@ -12,7 +12,7 @@ from typing import Annotated, Self
 from pydantic import AfterValidator, ConfigDict, Field, StrictBool, StrictFloat
 
 from app.content import file_headers
-from app.content.freshness import Freshness, of_unknown_chain
+from app.content.freshness import Freshness, for_storage, of_unknown_chain
 from app.content.json_text import Count, DigestText, Printable, json_fields, parsed, validated
 from app.content.signatures import named_url
 from app.content.validator import Validator
@@ -154,7 +154,7 @@ class Resolution:
         encoding: the `Content-Encoding`, if upstream sends the file only in this form.
         seen_at: when upstream sent the resolution or containerd stored it, in seconds since the epoch. 0 if unknown.
         headers: the file's other response headers, for clients. Only some of them are stored (`lasting`).
-        freshness: how long the response may be reused. It is not stored.
+        freshness: how long the response may be reused. Only a limit on its use in an outage is stored, as a header.
     """
 
     # An unknown field may change the meaning of the others, as `encoding` does.
@@ -196,7 +196,8 @@ class Resolution:
     @property
     def lasting(self) -> Self:
         """The part of this resolution that is stored for an outage, in which any authorized client may get it."""
-        return replace(self, headers=file_headers.lasting(self.headers), freshness=None)
+        headers = (*for_storage(self.allowed), *file_headers.lasting(self.headers))
+        return replace(self, headers=headers, freshness=None)
 
     def to_json(self) -> str:
         """Return the JSON that is stored on disk and sent to other nodes."""

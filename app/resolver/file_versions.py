@@ -91,9 +91,13 @@ def by_cache_control(location: FileAtUrl, version: Resolution) -> Resolution:
     - A file on the operator's keep list that is requested without `Authorization`.
     """
     if digest_in_path(location.url) is not None:  # A layer never changes, whatever its store says about the URL.
-        if not version.allowed.is_immutable:
-            version = replace(version, freshness=replace(version.allowed, shared_seconds=None))
-        return replace(version, headers=tuple(field for field in version.headers if field[0] != "cache-control"))
+        allowed = version.allowed
+        seconds = allowed.shared_seconds if allowed.is_immutable else None
+        return replace(
+            version,
+            headers=tuple(field for field in version.headers if field[0] != "cache-control"),
+            freshness=replace(allowed, shared_seconds=seconds, forbids_stale=False),
+        )
     if version.validator is None or (location.is_kept and location.authorization is None):
         return version
     if may_be_stored(version.headers, is_shared=not _has_secret(location) and not version.validator.is_unique):

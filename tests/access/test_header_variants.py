@@ -92,10 +92,12 @@ def test_change_after_a_remembered_answer_makes_no_variant(origin: Origin, tmp_p
 
 def test_remembered_answer_makes_no_variant_in_an_outage(origin: Origin, tmp_path: Path) -> None:
     """Only the answer to the client's own request is still fresh."""
-    url = origin.at("/remembered", with_header("accept", version(2), file(b"v2", ETag='"2"', Cache_Control="no-cache")))
+    url = origin.at(
+        "/remembered", with_header("accept", version(2), file(b"v2", ETag='"2"', Cache_Control="max-age=0"))
+    )
     with local_node(tmp_path) as node:
         assert body(node, url, JAVA) == b"v2"
-        origin.at("/remembered", file(b"v3", ETag='"3"', Cache_Control="no-cache"))
+        origin.at("/remembered", file(b"v3", ETag='"3"', Cache_Control="max-age=0"))
         assert body(node, url) == b"v3"
         origin.at("/remembered", DOWN)
         assert body(node, url, JAVA) == b"v3"

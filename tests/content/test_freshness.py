@@ -6,7 +6,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from app.content.freshness import Reuse, StatusAndHeaders, for_client, fresh_seconds, of_chain, of_request
+from app.content.freshness import Reuse, StatusAndHeaders, for_client, fresh_seconds, of_chain, of_request, usable_until
+from app.content.names import Resolution
 
 NOW = 1_800_000_000
 TTL = 30
@@ -116,3 +117,10 @@ _VALUES = st.text() | st.from_regex(r"Mon, \d{1,3} Jan -?\d{1,30} \d+:\d+:\d+ [-
 @given(st.dictionaries(st.sampled_from(["cache-control", "age", "date", "expires"]), _VALUES))
 def test_any_headers_give_a_lifetime(headers: dict[str, str]) -> None:
     assert 0 <= left([(200, headers)], Reuse(TTL)) <= TTL
+
+
+def test_stored_headers_keep_the_end_of_a_lifetime() -> None:
+    freshness = of_chain([(302, {"cache-control": "s-maxage=60", "age": "10"}), (200, {})], asked_at=100, now=100)
+    stored = Resolution(1, seen_at=100, freshness=freshness).lasting
+    assert stored.lasting.headers == stored.headers
+    assert usable_until(freshness, seen_at=100) == usable_until(stored.allowed, seen_at=100) == 150

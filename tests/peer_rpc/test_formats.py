@@ -372,6 +372,7 @@ async def test_resolution_of_a_file_has_its_headers_and_freshness() -> None:
         "is_immutable": False,
         "is_redirected": True,
         "restrictions": ["private"],
+        "forbids_stale": False,
     }
 
     client = Answering(answer)

@@ -1,5 +1,6 @@
 """When a node asks upstream about a file again."""
 
+import json
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -9,6 +10,7 @@ from app.content.digest import Digest
 from tests.access.in_process import LocalNode, local_node
 from tests.access.varying import HASH, TOKEN, body, choosing
 from tests.support.origin import Origin, always, file
+from tests.support.waiting import wait_until
 from tests.upstream.conversation import Script, response
 
 FOR_EVER = "public, max-age=31536000, immutable"
@@ -104,3 +106,48 @@ def test_wrong_token_does_not_decide_for_the_right_one(origin: Origin, node: Loc
 def test_path_with_a_digest_keeps_its_restriction(origin: Origin, node: LocalNode, restriction: str) -> None:
     url = origin.at(f"/{restriction}/{Digest.of(b'v1')}", version(1, f"{restriction}, max-age=3600"))
     assert restriction in node.ask(f"/blobs/{url}", headers=TOKEN).headers["cache-control"]
+
+
+@pytest.mark.parametrize("is_redirect", [False, True], ids=["file", "redirect"])
+@pytest.mark.parametrize(
+    ("cache_control", "is_served"),
+    [
+        ("max-age=0", True),
+        ('no-cache="set-cookie"', True),
+        ("max-age=3600, must-revalidate", True),
+        ("s-maxage=3600", True),
+        ("must-revalidate", False),
+        ("max-age=0, must-revalidate", False),
+        ("max-age=0, Proxy-Revalidate", False),
+        ("max-age=3600, s-maxage=0", False),
+        ("no-cache", False),
+        ("no-store", False),
+    ],
+)
+def test_stale_file_is_served_only_if_its_server_allows_that(
+    origin: Origin, tmp_path: Path, cache_control: str, is_served: bool, is_redirect: bool
+) -> None:
+    path = f"/{tmp_path.name}"
+    url = origin.at(path, version(1, cache_control))
+    if is_redirect:
+        origin.at(path, always(response(302, Location=origin.at(f"{path}/1", version(1)), Cache_Control=cache_control)))
+    with local_node(tmp_path, *INSTANT) as node:
+        assert body(node, url) == b"v1"
+        origin.at(path, always(response(500)))
+        assert body(node, url, NO_CACHE) == (b"v1" if is_served else 502)
+        node.restart()
+        assert body(node, url) == (b"v1" if is_served else 502)
+
+
+def test_kept_file_and_file_with_a_digest_may_be_stale(origin: Origin, tmp_path: Path) -> None:
+    paths = ("/kept", f"/layers/{Digest.of(b'v1')}")
+    urls = [origin.at(path, version(1, "no-cache, must-revalidate")) for path in paths]
+    (keep := tmp_path / "keep.json").write_text(json.dumps({"keep": [{"url": urls[0]}]}))
+    with local_node(tmp_path, *INSTANT, "--keep-file", str(keep)) as node:
+        wait_until(
+            lambda: any(one["ready_nodes"] for one in json.loads(node.ask("/api/v1/goals").body)["goals"]), "keeping"
+        )
+        assert [body(node, url) for url in urls] == [b"v1"] * 2
+        for path in paths:
+            origin.at(path, always(response(500)))
+        assert [body(node, url, NO_CACHE) for url in urls] == [b"v1"] * 2

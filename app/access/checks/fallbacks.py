@@ -70,6 +70,9 @@ class Fallbacks:
             if isinstance(verdict := await self.record_source.verdict(request, identity, known), Denied):
                 denied = verdict if denied is Denied.UNKNOWN else denied
                 continue
+            if version.usable_until <= time.time():
+                denied = Denied.STALE
+                continue
             serve = partial(self._serve, request, lookup, identity, version, known, verdict)
             # For deleted content, even a 404 from a healthy upstream counts as an outage.
             if not verdict.needs_outage or known.is_deleted:
@@ -156,7 +159,8 @@ class Fallbacks:
         verdict: Allowed,
         reason: PeerdError,
     ) -> ContentVersion[T]:
-        if identity.expires_at <= time.time():  # A fallback may be served, and reused, some seconds after it was found.
+        # A fallback may be served, and reused, some seconds after it was found.
+        if min(identity.expires_at, version.usable_until) <= time.time():
             raise anew(reason)
         version = version.with_size(verdict.size)
         await check_size(request, lookup, version)

@@ -17,7 +17,7 @@ from app.access.request import AccessRequest, ContentVersion, Inconclusive, Upst
 from app.access.rules.decision import ANONYMOUS, Identity, Visibility
 from app.concurrency.single_flight import SingleFlight
 from app.content.digest import Digest
-from app.content.freshness import Reuse
+from app.content.freshness import Reuse, usable_until
 from app.content.key import ContentKey
 from app.content.location import FileAtUrl, Location, ManifestInRegistry, Requested
 from app.content.login_pages import Seen, is_html, is_page, is_page_for
@@ -270,9 +270,10 @@ class FileLookup(UpstreamLookup[ResolvedFile]):
     async def _readable(self, identity: Identity) -> Resolution | None:
         """Return the version that an identity may read without a response from upstream, or None."""
         version = await self.last_known(identity)
-        if version is None or not await self._authorizer.fallbacks.may_read(self._request, identity, version):
+        if version is None or version.usable_until <= time.time():
             return None
-        return version.details.resolution
+        may_read = await self._authorizer.fallbacks.may_read(self._request, identity, version)
+        return version.details.resolution if may_read else None
 
     def _asked_by(self, identity: Identity) -> FileAtUrl:
         is_kept = self._request.scope in self._authorizer.kept.scopes()
@@ -290,7 +291,10 @@ class FileLookup(UpstreamLookup[ResolvedFile]):
             # Compute the fingerprint now, in the queue for unaccepted credentials. `key_in_outage` would use the queue
             # for accepted ones, which made-up credentials must not delay.
             await self._blob_finder.fingerprints.of(asked.credential, asked.host, asked.requester, is_accepted=False)
-        return self._version(asked, known, await self._blob_finder.keys.key_in_outage(asked, known))
+        version = self._version(asked, known, await self._blob_finder.keys.key_in_outage(asked, known))
+        if asked.is_kept:  # The operator has decided that the file must outlast an outage.
+            return version
+        return replace(version, usable_until=usable_until(known.allowed, seen_at=known.seen_at))
 
     def _version(
         self, asked: FileAtUrl, resolution: Resolution, key: ContentKey | None

@@ -216,6 +216,7 @@ class Denied(StrEnum):
     CREDENTIAL = "upstream has refused this credential"
     ANONYMOUS = "upstream has refused an anonymous request for it"
     EXPIRED = "the URL's signature has expired"
+    STALE = "the file's Cache-Control forbids a stale response, and the file is not on the keep list"
 
 
 Verdict = Allowed | Denied
