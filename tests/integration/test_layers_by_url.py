@@ -33,7 +33,7 @@ QUERIES = {
     "s3": "X-Amz-Date=1&X-Amz-Signature={}",
     "ghcr": "sv=2025-01-05&sig={0}&hmac={0}",
     "quay": "X-Amz-Signature={0}&repo_name=app&akamai_signature={0}",
-    "cloudflare": "expires=1&signature={}&version=2",
+    "cloudflare": "expires=4102444800&signature={}&version=2",
 }
 
 
@@ -216,7 +216,9 @@ def test_layer_of_a_mirrored_registry_is_one_blob(node: Node, origin: Origin, re
     assert layer.copies == 1
 
 
-@pytest.mark.parametrize("path", ["/blobs/{digest}?" + QUERIES["ghcr"], "/{name}?Expires=1&Signature={}&Key-Pair-Id=K"])
+@pytest.mark.parametrize(
+    "path", ["/blobs/{digest}?" + QUERIES["ghcr"], "/{name}?Expires=4102444800&Signature={}&Key-Pair-Id=K"]
+)
 def test_preheated_image_is_read_at_its_store(nodes: list[Node], origin: Origin, store: Origin, request, path) -> None:
     layer, config = new_layer(request), json.dumps({"test": request.node.name}).encode()
     target = path.replace("{digest}", layer.digest).replace("{name}", layer.digest[-8:])

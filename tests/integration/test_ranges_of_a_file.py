@@ -39,7 +39,7 @@ def azure_sas(number: int) -> str:
     """The query of a signed URL. Azure's clients create a new signature for each request."""
     signature = random.Random(number).randbytes(32).hex()
     return (
-        f"?sv=2022-11-02&st=2026-01-01T00%3A00%3A00Z&se=2026-01-02T00%3A{number // 60 % 60:02}%3A{number % 60:02}Z"
+        f"?sv=2022-11-02&st=2026-01-01T00%3A00%3A00Z&se=2099-01-02T00%3A{number // 60 % 60:02}%3A{number % 60:02}Z"
         f"&sr=b&sp=r&sig={signature}%3D"
     )
 
@@ -48,7 +48,7 @@ def s3_presigned(number: int) -> str:
     signature = random.Random(number).randbytes(32).hex()
     return (
         "?X-Amz-Algorithm=AWS4-HMAC-SHA256&X-Amz-Credential=key%2F20260101%2Feu%2Fs3%2Faws4_request"
-        f"&X-Amz-Date=20260101T{number:06}Z&X-Amz-Expires=900&X-Amz-SignedHeaders=host&X-Amz-Signature={signature}"
+        f"&X-Amz-Date=20990101T{number:06}Z&X-Amz-Expires=900&X-Amz-SignedHeaders=host&X-Amz-Signature={signature}"
     )
 
 

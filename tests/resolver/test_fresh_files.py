@@ -72,7 +72,12 @@ def test_token_still_selects_its_own_immutable_file(origin: Origin, node: LocalN
 
 @pytest.mark.parametrize(
     ("query", "headers"),
-    [("", {"Authorization": "Bearer a"}), ("", TOKEN), ("?key=a", {}), ("?Expires=1&KeyName=a&Signature=b", {})],
+    [
+        ("", {"Authorization": "Bearer a"}),
+        ("", TOKEN),
+        ("?key=a", {}),
+        ("?Expires=4102444800&KeyName=a&Signature=b", {}),
+    ],
 )
 def test_credential_for_an_immutable_file_is_checked(
     origin: Origin, node: LocalNode, tmp_path: Path, query: str, headers: dict[str, str]
