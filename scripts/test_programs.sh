@@ -22,6 +22,6 @@ xargs --max-procs 0 -L 1 env >/dev/null 8>&- <<END
 ./debian_programs.sh $for_smoke_tests chromium curl docker-compose docker.io mmdebstrap openssl podman prometheus skopeo \
     jq slirp4netns xfsprogs
 ./go_programs.sh containerd oras
-./conda_programs.sh ollama llama.cpp kubernetes-server etcd crane oras
+./conda_programs.sh ollama llama.cpp kubernetes-server kubernetes-client helm etcd crane oras
 ./npm_programs.sh azurite
 END

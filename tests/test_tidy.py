@@ -71,6 +71,13 @@ def test_earlier_versions_are_in_the_list_of_releases() -> None:
     assert set(sections) | {__version__} == RELEASES.keys() | {__version__}
 
 
+def test_only_the_tests_of_upgrades_install_a_release() -> None:
+    """The other tests must pass without git's history, and stay quick. They have the releases' stored caches."""
+    installs = re.compile(r"RELEASE\S*\.(tree|program)\b")
+    tests = (path for path in (ROOT / "tests").rglob("test_*.py") if installs.search(path.read_text()))
+    assert {path.parent.name for path in tests} - {"e2e"} == {"releases"}
+
+
 def test_every_option_is_documented() -> None:
     assert options_in((ROOT / "docs" / "configuration.md").read_text()) == OPTIONS
 

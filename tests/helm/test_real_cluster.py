@@ -9,13 +9,14 @@ from tests.helm.chart import Document, helm_program
 from tests.helm.real_cluster import CHECK, HelmRelease, running_control_plane
 from tests.kubernetes.kube_apiserver import KubeApiserver
 from tests.support.conda_programs import conda_folder
-from tests.support.releases import LAST_RELEASE
 from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.system, pytest.mark.timeout(600)]
 
 WITH_EACH_HELM = pytest.mark.parametrize("release", ["Helm 3", "Helm 4"], indirect=True)
 PRODUCTION_CPU = "--set=peerd.resources.requests.cpu=750m"
+WITHOUT_RESERVATION = "--set=peerd.skipPortReservation=true"
+WITH_RESERVATION = "--set=peerd.skipPortReservation=false"
 
 
 @pytest.fixture(scope="module")
@@ -59,8 +60,8 @@ def add_quota(release: HelmRelease, hard: dict[str, str]) -> None:
 class TestPortReservation:
     @WITH_EACH_HELM
     def test_from_the_upgrade_until_the_rollback(self, release: HelmRelease) -> None:
-        release.install_and_start(chart=LAST_RELEASE.tree / "deploy/helm")
-        succeeded, printed = release.upgrade()
+        release.install_and_start(WITHOUT_RESERVATION)
+        succeeded, printed = release.upgrade(WITH_RESERVATION)
         assert succeeded, printed
         assert not is_free(release, 30000)
         release.helm("rollback", "peerd").check_returncode()
@@ -96,7 +97,7 @@ class TestPortReservation:
         assert succeeded, printed
 
     def test_policy_forbids_it(self, release: HelmRelease) -> None:
-        release.install_and_start(chart=LAST_RELEASE.tree / "deploy/helm")
+        release.install_and_start(WITHOUT_RESERVATION)
         rule = {"apiGroups": [""], "apiVersions": ["v1"], "resources": ["services"], "operations": ["CREATE"]}
         expression = f"object.spec.type != 'NodePort' || request.namespace != '{release.namespace}'"
         policy = {"matchConstraints": {"resourceRules": [rule]}, "validations": [{"expression": expression}]}
@@ -106,12 +107,12 @@ class TestPortReservation:
         wait_until(lambda: release.create(service_at(30080), "--dry-run=server").returncode, "it applies", seconds=120)
         before = release.pods()
 
-        succeeded, printed = release.upgrade()
+        succeeded, printed = release.upgrade(WITH_RESERVATION, PRODUCTION_CPU)
         assert not succeeded
         assert "ValidatingAdmissionPolicy 'company'" in printed
         assert "peerd.skipPortReservation=true" in printed
         assert release.pods() == before
-        succeeded, printed = release.upgrade("--set=peerd.skipPortReservation=true")
+        succeeded, printed = release.upgrade(WITHOUT_RESERVATION, PRODUCTION_CPU)
         assert succeeded, printed
 
 
