@@ -20,7 +20,7 @@ from app.cache.entry import Entry
 from app.cache.hashing import hash_of
 from app.cache.layout import disk_of
 from app.cache.open_file import DataFile, OpenFile
-from app.cache.transit import layers
+from app.cache.transit import files, layers
 from app.cache.transit.layers import RETRY_SECONDS, SAME_PULL_SECONDS
 from app.cache.transit.states import CALM_SECONDS, LISTING_SECONDS_MAX, STALL_SECONDS
 from app.cache.transit.window import WINDOW_BYTES_MAX, window_bytes
@@ -275,9 +275,10 @@ class TestContainerdWithItsOwnDisk:
     MIN_FREE = 2 * CHUNKS * CHUNK
 
     @asynccontextmanager
-    async def new_layer(self, folder: Path, min_free: int = MIN_FREE) -> AsyncIterator[Layer]:
+    async def new_layer(self, folder: Path, min_free: int = MIN_FREE, burst: int = CHUNK) -> AsyncIterator[Layer]:
+        """By default, `BURST_BYTES` is scaled down with the disk, so that the reserve decides."""
         (folder / "ssd").mkdir()
-        with memory_disk(folder / "ssd", 2 * self.MIN_FREE) as disk:
+        with memory_disk(folder / "ssd", 2 * self.MIN_FREE) as disk, patch.object(files, "BURST_BYTES", burst):
             async with new_layer(folder, min_free=Reserve(size=min_free)) as layer:
                 yield replace(layer, path=disk / "ingest")
 
@@ -314,6 +315,14 @@ class TestContainerdWithItsOwnDisk:
             layer.path.with_name("snapshot").write_bytes(bytes(disk.free - threshold))
             await layer.delete()
             await until(lambda: disk_of(layer.path.parent).free > threshold)
+
+    async def test_pull_that_fills_a_small_disk_between_two_measurements_fits(self, tmp_path: Path) -> None:
+        async with self.new_layer(tmp_path, min_free=0, burst=files.BURST_BYTES) as layer:
+            await layer.pull()
+            await layer.delete()
+            await layer.looked()
+            layer.path.with_name("snapshot").write_bytes(bytes(2 * self.MIN_FREE))  # Blocks the layer's task.
+            assert (await layer.read(), layer.received) == (DATA, len(DATA))
 
     async def test_layer_is_cached_if_its_file_could_not_stay_open(self, tmp_path: Path) -> None:
         async with self.new_layer(tmp_path) as layer:

@@ -34,9 +34,9 @@ in transit and nothing that was pulled together with such a layer. If that does 
 serves as the only copy. A deleted file is closed when any of its chunks is evicted, because only that frees its space.
 
 If containerd has its own file system, the same rules and the same quota apply. But evicting older content frees nothing
-there. So while that file system has less free space than `min_free_for_containerd`, deleted files are closed without
-being copied, unless they have kept content. New layers are written to the data file meanwhile, because the node would
-otherwise lose each layer that containerd discards.
+there. So while that file system has less free space than `min_free_for_containerd` or `files.BURST_BYTES`, deleted
+files are closed without being copied, unless they have kept content. New layers are written to the data file meanwhile,
+because the node would otherwise lose each layer that containerd discards.
 
 Chunks that the disk refuses to copy are dropped. Chunks of kept content stay where they are, and the copy is tried
 again. If a layer's task fails, all its chunks outside the data file are dropped, since nothing would account for their

@@ -7,24 +7,30 @@ import os
 from collections.abc import Sequence
 from contextlib import suppress
 
-from app.cache.capacity import min_free_for_containerd
+from app.cache.capacity import WRITE_RATE, min_free_for_containerd
 from app.cache.hashing import read_buffers
 from app.cache.layout import disk_of
 from app.cache.open_file import OpenFile, Storage
 from app.content.byte_range import ByteRange
 from app.settings.values import Reserve
 
+BURST_BYTES = WRITE_RATE
+"""How much containerd can write in the second that peerd needs to notice a full disk, and to close deleted files.
+
+On a small disk, the reserve is less than that. A pull could then use it up, and fail, between two measurements.
+"""
+
 
 def is_other_disk_short(file: OpenFile, data: OpenFile, cache_reserve: Reserve) -> bool:
     """Return whether `file` is on another file system than the cache's `data`, and that file system is too full.
 
-    It is too full if its free space is below `cache_reserve`, or so low that the kubelet may soon evict pods. Raises
-    OSError.
+    It is too full if its free space is below `cache_reserve` or `BURST_BYTES`, or so low that the kubelet may soon
+    evict pods. Raises OSError.
     """
     if os.fstat(file.fileno()).st_dev == os.fstat(data.fileno()).st_dev:
         return False
     disk = disk_of(file.fileno())
-    return disk.free < min_free_for_containerd(disk, cache_reserve)
+    return disk.free < max(min_free_for_containerd(disk, cache_reserve), BURST_BYTES)
 
 
 def sync(targets: Sequence[OpenFile]) -> None:
