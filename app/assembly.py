@@ -246,6 +246,8 @@ async def _build(
         disk=threads.disk,
     )
     health.follow_providers(upstream.providers.faults)
+    if not settings.air_gapped:
+        upstream.follow_results(health.registries.note_result)
     pulls = Pulls(store, metrics, is_first_run=base.is_first_run)
     pulls.follow(health.pulled)
     pulls.follow_starvation(client.delays.starved)

@@ -27,6 +27,7 @@ from app.doctor.mirroring_watch import MirroringWatch, RunInThread
 from app.doctor.neighbours import why_unreachable
 from app.doctor.new_node import NewNode
 from app.doctor.periodic_checks import PeriodicChecks
+from app.doctor.registries import UnreachableRegistries
 from app.doctor.report import report_of, unmirrored_text
 from app.errors import PeerdError, Unobtainable, UpstreamUnresolved
 from app.observability.metrics import Metrics, value_of
@@ -78,6 +79,7 @@ class Health:
     ) -> None:
         self.bypasses = Bypasses(settings.hosts, metrics.count_bypassed)
         self.mirroring = MirroringWatch(settings, self.bypasses, disk, metrics.set_mirror_faults)
+        self.registries = UnreachableRegistries()
         self.routes = [HEALTH.served_by(self._for_other_node)]
         self._settings = settings
         self._release = release
@@ -173,6 +175,7 @@ class Health:
             ],
             "keeping": [failed("kept content", fault, None) for fault in self._keep_faults()],
             "bypass": list(bypasses.values()),
+            "registry": [one for one in self.registries.findings() if one.subject not in bypasses],
             "cpu": self._cpu_shortage.findings(),
             "before_peerd": self._new_node.findings(),
             "unmirrored": [one for one in self._forecast() if one.subject not in bypasses],

@@ -35,6 +35,7 @@ FINDING_KINDS = (
     "credential_provider",
     "keeping",
     "bypass",
+    "registry",
     "cpu",
     "before_peerd",
     "unmirrored",

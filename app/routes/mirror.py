@@ -383,6 +383,7 @@ def _image(request: Request, name: str, namespace: str | None) -> tuple[str, str
     if mirrored and "_default" not in mirrored and registry not in mirrored:
         raise ContentUnknown(f"{registry} is not mirrored by this node (--hosts)")
     request.scope[REGISTRY] = registry
+    node.health.registries.note_client(registry)
     return registry, repository
 
 

@@ -7,7 +7,7 @@ credential or with the node credential.
 import contextlib
 import logging
 import re
-from collections.abc import Awaitable, Collection, Container, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Container, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
 from urllib.parse import urlencode, urlsplit
@@ -76,6 +76,9 @@ _LIMITED_TRIES = 5
 _InRegistry = BlobInRegistry | ManifestInRegistry | ListInRegistry
 _Outcome = tuple[Hop, UpstreamResponse] | UpstreamDenied | UpstreamUnavailable
 
+OnResult = Callable[[str, int | UpstreamDenied | UpstreamUnavailable], None]
+"""Called with a registry's name, and with the status of its response or the error of the request."""
+
 
 @dataclass(frozen=True, slots=True)
 class ListPage:
@@ -111,6 +114,14 @@ class Registries:
         self._api_roots = ApiRoots(self._retries.clock)
         self._dead: TTLCache[str | None, None] = TTLCache(_DEAD_MAX, _DEAD_SECONDS, self._retries.clock)
         self._with_unused_login: set[RegistryHosts] = set()
+        self._followers: list[OnResult] = []
+
+    def follow_results(self, follower: OnResult) -> None:
+        """Call `follower` after each request to a trusted registry, once all its hosts have been tried.
+
+        Requests for pods are left out, because they lack the node's certificates and headers, and may fail for that.
+        """
+        self._followers.append(follower)
 
     def is_trusted(self, registry: str) -> bool:
         """Return whether an option lists the registry, or it is Docker Hub.
@@ -299,8 +310,12 @@ class Registries:
         Raises UpstreamDenied after a 401 or 403, and the errors of `redirects.ask` and `_hosts`.
         """
         client_only = client_only or location.requester is Requester.POD
+        outcome = await self._search(location, send, budget, client_only=client_only, is_head=is_head)
+        if location.requester is Requester.NODE and self.is_trusted(location.registry):
+            for follower in self._followers:
+                follower(location.registry, outcome if isinstance(outcome, PeerdError) else outcome[1].status)
         try:
-            return _result(await self._search(location, send, budget, client_only=client_only, is_head=is_head))
+            return _result(outcome)
         except UpstreamDenied as denial:
             if any(one.scheme == "bearer" for one in challenges(denial.challenge)):
                 found = await self._read_hosts.get(location.registry)

@@ -108,6 +108,7 @@ class UpstreamSource:
         self.awaits_provider = self._registry.awaits_provider
         self.note_login_needed = self._registry.note_login_needed
         self.list_page = self._registry.list_page
+        self.follow_results = self._registry.follow_results
         self.hub_api = HubApi(self._guard, self._client, self._retries)
         self._breakers = self._retries.breakers
         self._locations = RedirectCache(self._retries.clock)

@@ -1,0 +1,106 @@
+"""Finds the listed registries that this node cannot reach, from the results of its own requests. Sends no request.
+
+Equal causes have equal texts, so an outage for all nodes is one finding in the cluster's report. Other nodes' clients
+can read these texts, so they neither name a repository nor quote an error.
+"""
+
+import time
+from collections.abc import Callable
+from typing import NamedTuple
+
+from cachetools import TTLCache
+
+from app.doctor.bypasses import HOSTS_MAX
+from app.doctor.finding import Finding, warning
+from app.errors import (
+    UpstreamBlocked,
+    UpstreamDown,
+    UpstreamError,
+    UpstreamUnavailable,
+    UpstreamUnresolved,
+    UpstreamUntrusted,
+)
+from app.upstream.config import normal_registry
+
+REMEMBERED_SECONDS = 600.0
+"""How long a failure is reported if no request follows it. The kubelet repeats a failed pull within 300 s."""
+
+
+class _Cause(NamedTuple):
+    why: str
+    advice: str
+
+
+_CHECK_NETWORK = "if only some nodes report this, check their firewall, routes and proxy; otherwise, check the registry"
+
+_UNRESOLVED = _Cause("DNS gives no address", "check the name servers that peerd uses")
+_UNTRUSTED = _Cause(
+    "the certificate is not trusted", "put its CA into --upstream-ca, which trusts that CA for all upstreams"
+)
+_BLOCKED = _Cause("a firewall or a CDN responds with 403", "have the node's address unblocked, or use a proxy")
+_TIMED_OUT = _Cause("requests time out", _CHECK_NETWORK)
+_NO_CONNECTION = _Cause("connections are refused, reset or have no route", _CHECK_NETWORK)
+_BROKEN = _Cause("TLS fails, a proxy refuses, or the response is broken", "see peerd's log")
+_SERVER_ERRORS = _Cause("the responses are server errors (5xx)", "check the registry, and any proxy in front of it")
+
+
+class UnreachableRegistries:
+    """Remembers the registries whose latest request from this node has failed.
+
+    Only registries that a client has recently asked for are reported. peerd also makes requests in the background, and
+    the default list has registries that a cluster with restricted egress never uses.
+    """
+
+    def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
+        self._causes: TTLCache[str, _Cause] = TTLCache(HOSTS_MAX, REMEMBERED_SECONDS, clock)
+        self._wanted: TTLCache[str, None] = TTLCache(HOSTS_MAX, REMEMBERED_SECONDS, clock)
+
+    def note_client(self, registry: str) -> None:
+        """Record that a client has asked this node for content of `registry`."""
+        self._wanted[normal_registry(registry)] = None
+
+    def note_result(self, registry: str, result: int | UpstreamError) -> None:
+        """Record how a request to a listed registry has ended: with the status of its response, or with an error."""
+        if (cause := _cause_of(result)) is not None:
+            self._causes[normal_registry(registry)] = cause
+        elif not isinstance(result, UpstreamUnavailable):  # A rate limit or a busy node shows nothing either way.
+            self._causes.pop(normal_registry(registry), None)
+
+    def findings(self) -> list[Finding]:
+        """Return a warning for each registry that this node cannot reach. The subject is the registry's name.
+
+        It is no failure, because peerd still serves what the cluster has, and an outage must not fail its checks.
+        """
+        return [
+            warning(name, f"peerd cannot reach this registry, or a host that it refers to: {cause.why}", cause.advice)
+            for name, cause in sorted(self._causes.items())
+            if name in self._wanted
+        ]
+
+
+def _cause_of(result: int | UpstreamError) -> _Cause | None:
+    """Return why the registry is unreachable, or None if `result` does not show that it is."""
+    match result:
+        case int():
+            return _SERVER_ERRORS if result >= 500 and result != 501 else None  # 501: the registry lacks HEAD.
+        case UpstreamUnresolved():
+            return _UNRESOLVED
+        case UpstreamUntrusted():
+            return _UNTRUSTED
+        case UpstreamBlocked():
+            return _BLOCKED
+        case UpstreamUnavailable():
+            return _cause_in_network(result)
+        case _:
+            return None
+
+
+def _cause_in_network(error: UpstreamUnavailable) -> _Cause | None:
+    cause = error.__cause__
+    while cause is not None and not isinstance(cause, OSError):
+        cause = cause.__cause__
+    if isinstance(cause, TimeoutError):
+        return _TIMED_OUT
+    if isinstance(error, UpstreamDown):
+        return _SERVER_ERRORS if cause is None else _NO_CONNECTION
+    return None if cause is None else _BROKEN

@@ -1,0 +1,125 @@
+"""A node that cannot reach a listed registry reports that, with the cause, until the registry responds again."""
+
+import json
+import ssl
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from app.doctor.registries import REMEMBERED_SECONDS, UnreachableRegistries
+from app.errors import (
+    UpstreamBlocked,
+    UpstreamDenied,
+    UpstreamDown,
+    UpstreamError,
+    UpstreamUnavailable,
+    UpstreamUnresolved,
+    UpstreamUntrusted,
+)
+from tests.support.clock import Clock
+from tests.support.made import digest_of
+from tests.support.nodes import Node, running_alone, running_nodes
+from tests.support.origin import Origin, always
+from tests.support.ports import free_port
+from tests.upstream.conversation import response
+
+
+def caused(error: UpstreamError, cause: OSError) -> UpstreamError:
+    error.__cause__ = cause
+    return error
+
+
+def after(*results: int | UpstreamError, clock: Clock | None = None) -> UnreachableRegistries:
+    registries = UnreachableRegistries(clock or Clock())
+    registries.note_client("registry-1.docker.io")
+    for result in results:
+        registries.note_result("docker.io", result)
+    return registries
+
+
+@pytest.mark.parametrize(
+    ("result", "cause"),
+    [
+        (UpstreamUnresolved("secret", host="secret"), "DNS"),
+        (UpstreamUntrusted("secret"), "certificate"),
+        (UpstreamBlocked("secret", status=403), "firewall"),
+        (caused(UpstreamDown("secret"), TimeoutError("secret")), "time out"),
+        (caused(UpstreamDown("secret"), ConnectionRefusedError("secret")), "refused"),
+        (caused(UpstreamUnavailable("secret"), ssl.SSLError("secret")), "TLS"),
+        (UpstreamDown("secret"), "5xx"),
+        (502, "5xx"),
+    ],
+)
+def test_finding_names_the_cause_but_quotes_no_error(result: int | UpstreamError, cause: str) -> None:
+    (finding,) = after(result).findings()
+    assert (finding.subject, cause in finding.seen, "secret" in finding.line) == ("docker.io", True, False)
+
+
+@pytest.mark.parametrize("result", [200, 404, 501, UpstreamDenied("no", status=401)])
+def test_response_ends_the_finding(result: int | UpstreamError) -> None:
+    assert after(502, result).findings() == []
+
+
+def test_rate_limit_changes_nothing() -> None:
+    limited = UpstreamUnavailable("429", retry_after_seconds=1)
+    assert (len(after(limited).findings()), len(after(502, limited).findings())) == (0, 1)
+
+
+def test_finding_needs_a_recent_failure_and_a_recent_client() -> None:
+    clock = Clock(0.0)
+    only_wanted, only_failed = after(502, clock=clock), after(502, clock=clock)
+    clock.now = REMEMBERED_SECONDS - 1
+    only_wanted.note_client("docker.io")
+    only_failed.note_result("docker.io", 502)
+    assert len(only_wanted.findings()) == len(only_failed.findings()) == 1
+    clock.now = REMEMBERED_SECONDS + 1
+    assert only_wanted.findings() == only_failed.findings() == []
+
+
+@pytest.mark.system
+class TestOnNodes:
+    """`split.test` is reachable only from the first node."""
+
+    @pytest.fixture
+    def origin(self) -> Iterator[Origin]:
+        with Origin.running() as origin:
+            yield origin
+
+    @pytest.fixture
+    def nodes(self, origin: Origin, tmp_path: Path) -> Iterator[list[Node]]:
+        each = [("--registry", f"split.test={url}") for url in (origin.url, f"http://127.0.0.1:{free_port()}")]
+        with running_nodes(tmp_path, 2, "--registry", f"origin.test={origin.url}", each=each) as nodes:
+            yield nodes
+
+    def findings(self, node: Node) -> list[tuple[str, str, list[str]]]:
+        """The subject, cause and nodes of each finding in the cluster."""
+        report = json.loads(node.ask("/api/v1/findings").body)
+        return [(one["subject"], one["seen"].rpartition(": ")[2], one["nodes"]) for one in report["findings"]]
+
+    def test_node_without_egress_is_named(self, nodes: list[Node]) -> None:
+        for node in nodes:
+            assert node.ask("/v2/team/app/manifests/v1?ns=split.test").status == 404
+        cause = "connections are refused, reset or have no route"
+        assert self.findings(nodes[0]) == [("split.test", cause, ["node-2"])]
+
+    def test_outage_is_one_finding_until_it_ends(self, nodes: list[Node], origin: Origin) -> None:
+        origin.at("/v2/team/app/manifests/v1", always(response(502)))
+        for node in nodes:
+            node.ask("/v2/team/app/manifests/v1?ns=origin.test")
+        cause = "the responses are server errors (5xx)"
+        assert self.findings(nodes[0]) == [("origin.test", cause, ["node-1", "node-2"])]
+        for node in nodes:
+            assert node.ask(f"{origin.blob(node.name.encode())}?ns=origin.test").status == 200
+        assert self.findings(nodes[0]) == []
+
+    def test_unreachable_blob_storage_counts(self, nodes: list[Node], origin: Origin) -> None:
+        path = f"/v2/team/app/blobs/{digest_of(b'layer')}"
+        origin.at(path, always(response(307, Location=f"http://127.0.0.1:{free_port()}/layer")))
+        assert nodes[0].ask(f"{path}?ns=origin.test").status == 404
+        assert [(subject, names) for subject, _, names in self.findings(nodes[0])] == [("origin.test", ["node-1"])]
+
+    def test_air_gapped_node_reports_nothing(self, tmp_path: Path) -> None:
+        with running_alone(tmp_path, "--air-gapped", "--registry", f"away.test=http://127.0.0.1:{free_port()}") as node:
+            assert node.ask("/v2/team/app/manifests/v1?ns=away.test").status >= 400
+            assert self.findings(node) == []
