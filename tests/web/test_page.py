@@ -514,7 +514,7 @@ def test_each_failed_pull_can_be_reached(page: Browser) -> None:
         record("a", 0, 1, "r.test/retried:1", state="failed", error="the first attempt"),
         record("a", 10, 1, "r.test/retried:1", peer=MIB),
         *(
-            record(f"n{number}", 20, 1, "r.test/typo:1", state="failed", error=f"error {number}")
+            record(f"n{number}", 20 + number, 1, "r.test/typo:1", state="failed", error=f"error {number}")
             for number in range(25)
         ),
         *(record("a", 100, 9, f"r.test/newer:{number}", peer=MIB) for number in range(7)),
@@ -523,8 +523,7 @@ def test_each_failed_pull_can_be_reached(page: Browser) -> None:
     assert texts(page, "#pulls code")[-2:] == ["r.test/typo:1", "r.test/retried:1"]
     activate(page, "#failed-pulls")
     assert page.text("#rollout-name") == "r.test/typo:1"
-    assert "failed: error" in page.text("#rollout details[open]:has(:focus) .attempts")
-    activate(page, "#rollout-more")
+    assert "failed: error 24" in page.text("#rollout details[open]:has(:focus) .attempts")
     assert len({text.partition("failed: ")[2] for text in texts(page, "#rollout-nodes summary")}) == 25
     activate(page, "#pulls li:last-child button")
     activate(page, "#rollout-nodes summary")
@@ -601,6 +600,8 @@ def test_large_rollout_shows_its_slowest_nodes(page: Browser) -> None:
     page.wait_for("#rollout", "for 300 nodes, the 20 slowest shown")
     rows = texts(page, "#rollout-nodes summary")
     assert (len(rows), rows[0]) == (20, "first 8 min 20 s cause unknown")
+    activate(page, "#rollout-more")
+    assert len(texts(page, "#rollout-nodes summary")) == 300
 
 
 def test_pulls_that_download_nothing_hide_no_slow_pull(page: Browser) -> None:

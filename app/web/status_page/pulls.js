@@ -45,10 +45,12 @@ export function pulls() {
 }
 
 function unfoldFailure() {
-  chosen = rolloutOf(latestFailure(), rollouts);
+  const pull = latestFailure();
+  chosen = rolloutOf(pull, rollouts);
+  showsAllNodes = true; // Many nodes may have failed.
   show();
   byId("pulls-panel").open = true;
-  const row = document.querySelector("#rollout-nodes > :is([data-state=failed], [data-state=abandoned]) > details");
+  const row = document.querySelector(`#rollout-nodes > [data-key="${CSS.escape(pull.node)}"] > details`);
   row.open = true;
   row.firstElementChild.focus();
 }
