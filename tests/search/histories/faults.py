@@ -68,14 +68,14 @@ FAULTS = {
         {"damage all", "damage consent", "read None", "outage before damage"},
         (
             "access/formats.py",
-            "(self.is_in_scope or is_marked)",
-            "(self.is_in_scope or is_marked or self.is_from_host)",
+            "(self.is_in_scope or self.content",
+            "(self.is_in_scope or self.is_from_host or self.content",
         ),
         (
             "access/records/local.py",
             "anonymous_denial_mark(scope) in self.denials",
             "False",
-        ),  # Those releases had no marks.
+        ),  # The mark of a denial would hide the fault.
     ),
     "refused-tag-is-ignored": _fault(
         2,
