@@ -370,8 +370,11 @@ async def purge_content(
     node = node_of(request)
     target = str(parse_target(key))
     if all_nodes and node.settings.tls is not None and not await _has_key(node, x_peerd_key_proof):
-        advice = "run `peerd purge` in the peerd pod, or set PEERD_TLS_KEY to the node's --tls-key"
-        return problem(403, "a purge on all nodes needs proof of this node's key", advice=advice)
+        return problem(
+            403,
+            "a purge on all nodes needs proof of this node's key",
+            advice="run `peerd purge` in the peerd pod, or set PEERD_TLS_KEY to the node's --tls-key",
+        )
     results, errors = await node.operations.purge(key, all_nodes=all_nodes)
     if not errors and not any(results.values()):
         if keeping := ", ".join(name for name, one in results.items() if one.is_kept):
