@@ -1197,6 +1197,7 @@ paths:
           description: Only the goals for this image, model or URL. An image may be named by the digest that its tag has on a node.
           schema: { type: string }
           example: ghcr.io/org/app:v1
+        - $ref: "#/components/parameters/KeyProof"
         - $ref: "#/components/parameters/CorrelationId"
       responses:
         "200":
@@ -2120,7 +2121,7 @@ components:
             type: about:blank
             title: Unauthorized
             status: 401
-            detail: "upstream answers 401 for https://account.blob.core.windows.net/images/disk.img: it requires another credential"
+            detail: "upstream answers 401 for https://account.blob.core.windows.net/…/disk.img: it requires another credential"
             advice: "send a credential that upstream accepts, or give the node a credential with --registry-auth, which lets every pod pull what it opens"
     HubUnauthorized:
       description: The hub responded 401.
@@ -2173,7 +2174,7 @@ components:
                 type: about:blank
                 title: Forbidden
                 status: 403
-                detail: "upstream answers 403 for https://account.blob.core.windows.net/images/disk.img: it requires another credential"
+                detail: "upstream answers 403 for https://account.blob.core.windows.net/…/disk.img: it requires another credential"
                 advice: "send a credential that upstream accepts, or give the node a credential with --registry-auth, which lets every pod pull what it opens"
             policy:
               summary: forbidden by this node's policy
@@ -2192,7 +2193,7 @@ components:
             type: about:blank
             title: Not Found
             status: 404
-            detail: "upstream answers 404 for https://account.blob.core.windows.net/images/disk.img: not found"
+            detail: "upstream answers 404 for https://account.blob.core.windows.net/…/disk.img: not found"
     ContentNotFound:
       description: The content is not cached on this node, or with `all_nodes` on any node.
       headers: *common_headers
@@ -2801,7 +2802,7 @@ components:
           type: [string, "null"]
           description: >-
             `registry/repository:tag`, `registry/repository@digest`, a URL without its query, or `hub://repository@commit`; null if the name
-            is unknown or private.
+            is unknown or private. Without `X-Peerd-Key-Proof`, `…` replaces the folders of a URL.
         id: { type: string, description: "The digest of an image's manifest or of a blob, a file's key, or a model's commit." }
         source: { type: string, description: "The registry or host it comes from, or `containerd`." }
         size_bytes:
@@ -3006,7 +3007,7 @@ components:
       description: Bytes of one image or file that upstream has sent to all members.
       required: [name, size_bytes, upstream_bytes, distinct_bytes, copies, last_at]
       properties:
-        name: { type: string, description: "`<registry>/<repository>`, `<hub>/<repository>`, or host and path of a URL. Only the host for content that was fetched with a client's credential (unless `--consent cluster`), for gated models, and with `--consent upstream`." }
+        name: { type: string, description: "`<registry>/<repository>`, `<hub>/<repository>`, or a URL's host and last path segment. Only the host for content that was fetched with a client's credential (unless `--consent cluster`), for gated models, and with `--consent upstream`." }
         size_bytes: { type: integer, minimum: 0, description: Total size of its blobs and files of which upstream has sent anything. }
         upstream_bytes: { type: integer, minimum: 0, description: Bytes sent by upstream. }
         distinct_bytes: { type: integer, minimum: 0, description: Distinct bytes among them. }
@@ -3107,7 +3108,7 @@ components:
         id: { type: string, description: Its ID on the node that started it. }
         references:
           type: array
-          description: The requested references; URLs without their query string.
+          description: The requested references; URLs without their folders and query string.
           items: { type: string }
         state:
           type: string
@@ -3136,7 +3137,7 @@ components:
       description: What was removed.
       required: [target, forgotten_bytes, forgotten_contents, nodes]
       properties:
-        target: { type: string, description: "What to remove; a URL without its query string." }
+        target: { type: string, description: "What to remove; a URL without its folders and query string." }
         forgotten_bytes: { type: integer, minimum: 0, description: Total of all nodes. }
         forgotten_contents: { type: integer, minimum: 0, description: Total of all nodes. }
         nodes:

@@ -68,7 +68,8 @@ class AccessControl:
         self.replication = AccessListReplication(
             settings.node_name, self.records, kept, replica_calls, interval_seconds=settings.keep_interval
         )
-        self.labels = Labels(core.cache.layout, settings.consent)
+        layout = core.cache.layout
+        self.labels = Labels(layout, settings.consent, unsaved=core.cache.unsaved_documents.pop(layout.labels, None))
         ttl = min(settings.tag_ttl, settings.consent_ttl)
         new_outages = partial(
             OutageDetector, upstream.probe, tasks=tasks, ttl_seconds=ttl, clock=time.monotonic, peer_delay=peer_delay

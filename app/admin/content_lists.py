@@ -11,7 +11,7 @@ import logging
 import os
 from collections import Counter, defaultdict
 from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from functools import partial
 from typing import Literal
@@ -30,6 +30,7 @@ from app.content.key import ContentKey
 from app.content.manifest_document import DOCUMENT_SIZE_MAX, children, is_document_type
 from app.content.names import Name
 from app.content.reference import is_image
+from app.content.url_names import public_name
 from app.errors import SourceError
 from app.hub.formats import LISTING_TYPE, RESPONSE_TYPE
 from app.observability.content_labels import Labels, is_shown
@@ -154,7 +155,7 @@ class Items:
         """Return the list for a client of this node.
 
         If the client has authenticated with the node's key (`has_key`), the list names all images in containerd, even
-        private ones.
+        private ones, and has the whole paths of URLs.
         """
         return await self._list(self._known_labels(has_key=has_key), limit)
 
@@ -214,6 +215,7 @@ class Items:
         if has_key or is_shown(self.consent, is_anonymous=False):
             labels[:0] = [Label("image", tag, str(digest), 0) for tag, digest in self._containerd_tags.items()]
         if has_key:
+            labels = [replace(one, name=one.exact_name) if one.exact_name else one for one in labels]
             images = (image for images in self._store.images().values() for image in images)
             labels[:0] = [Label("image", str(image.location), str(image.root), 0) for image in images]
         return labels[::-1]
@@ -456,6 +458,9 @@ def _merged(lists: Iterable[Sequence[Item]], parts: Container[str]) -> list[Item
     for identity, same in copies.items():
         # One node may have pulled by tag what another has pulled by digest.
         known = {name: kind for name, kind in names[identity].items() if not name.endswith(f"@{identity}")}
+        # A node that has restarted knows only the public name of a URL.
+        for name in [name for name, kind in known.items() if kind == "file" and public_name(name) != name]:
+            known.pop(public_name(name), None)
         if not known and identity[-PART_DIGITS:] in parts:
             continue
         rows = [{"name": name, "kind": kind} for name, kind in (known or names[identity]).items()]

@@ -250,7 +250,7 @@ class Item(BaseModel):
     name: Annotated[
         str | None,
         Field(
-            description="`registry/repository:tag`, `registry/repository@digest`, a URL without its query, or `hub://repository@commit`; null if the name is unknown or private."
+            description="`registry/repository:tag`, `registry/repository@digest`, a URL without its query, or `hub://repository@commit`; null if the name is unknown or private. Without `X-Peerd-Key-Proof`, `…` replaces the folders of a URL."
         ),
     ]
     id: Annotated[
@@ -397,7 +397,7 @@ class Image(BaseModel):
     name: Annotated[
         str,
         Field(
-            description="`<registry>/<repository>`, `<hub>/<repository>`, or host and path of a URL. Only the host for content that was fetched with a client's credential (unless `--consent cluster`), for gated models, and with `--consent upstream`."
+            description="`<registry>/<repository>`, `<hub>/<repository>`, or a URL's host and last path segment. Only the host for content that was fetched with a client's credential (unless `--consent cluster`), for gated models, and with `--consent upstream`."
         ),
     ]
     size_bytes: Annotated[
@@ -756,7 +756,9 @@ class Preheat(BaseModel):
 
     model_config = ConfigDict(frozen=True)
     id: Annotated[str, Field(description="Its ID on the node that started it.")]
-    references: Annotated[list[str], Field(description="The requested references; URLs without their query string.")]
+    references: Annotated[
+        list[str], Field(description="The requested references; URLs without their folders and query string.")
+    ]
     state: Annotated[
         Literal["running", "finished", "failed"],
         Field(description="`failed` if at least one node failed, and no node is running any more."),
@@ -772,7 +774,7 @@ class Purge(BaseModel):
     """What was removed."""
 
     model_config = ConfigDict(frozen=True)
-    target: Annotated[str, Field(description="What to remove; a URL without its query string.")]
+    target: Annotated[str, Field(description="What to remove; a URL without its folders and query string.")]
     forgotten_bytes: Annotated[int, Field(description="Total of all nodes.", ge=0)]
     forgotten_contents: Annotated[int, Field(description="Total of all nodes.", ge=0)]
     nodes: Annotated[list[PurgedNode], Field(description="The result of each node.")]

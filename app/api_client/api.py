@@ -83,13 +83,13 @@ def findings(node: NodeClient) -> Report:
     return _call(node, Report, "GET", "/api/v1/findings")
 
 
-def goals(node: NodeClient, reference: str | None = None) -> GoalList:
+def goals(node: NodeClient, reference: str | None = None, *, key: bytes | None = None) -> GoalList:
     """Return the progress of the content that nodes store permanently ("keep") or unpack in advance ("prepare").
 
-    If `reference` is given, only that image, file or model is listed.
+    If `reference` is given, only that image, file or model is listed. `key` is as for `items`.
     """
     query = "" if reference is None else f"?reference={quote(reference, safe='')}"
-    return _call(node, GoalList, "GET", f"/api/v1/goals{query}")
+    return _call(node, GoalList, "GET", f"/api/v1/goals{query}", None, **_proof(key))
 
 
 def start_preheat(

@@ -15,6 +15,7 @@ from app.content.file_headers import Fields, credential_of
 from app.content.passthrough import Passthrough
 from app.content.requester import Requester
 from app.content.signatures import canonical_url, is_signed
+from app.content.url_names import in_message, public_name
 
 
 @dataclass(frozen=True, slots=True)
@@ -163,9 +164,8 @@ class FileAtUrl:
 
     @property
     def name(self) -> str:
-        """The URL to show in lists, without possible secrets: user, password, query, or `;jsessionid=…`."""
-        parts = urlsplit(self.url)
-        return f"{parts.scheme}://{parts.netloc.rpartition('@')[2]}{parts.path.partition(';')[0]}"
+        """The URL to show in lists, without the parts that may be secret."""
+        return public_name(self.url)
 
     @property
     def is_anonymous(self) -> bool:
@@ -179,8 +179,7 @@ class FileAtUrl:
         return is_signed(self.url)
 
     def __str__(self) -> str:
-        parts = urlsplit(self.url)
-        return f"{parts.scheme}://{parts.netloc}{parts.path}" + ("?…" if parts.query else "")
+        return in_message(self.url)
 
 
 @dataclass(frozen=True, slots=True)

@@ -20,6 +20,7 @@ from app.content.key import ContentKey
 from app.content.location import ManifestInRegistry
 from app.content.names import Name
 from app.content.requester import Requester
+from app.content.url_names import exact_name, in_message
 from app.errors import BadRequest, ContentUnknown
 
 REPOSITORY_PREFIXES: Final = ("datasets/", "spaces/", "kernels/")
@@ -53,9 +54,14 @@ def parse_reference(text: str) -> "Reference":
 def full_text(reference: "Reference | ContentKey") -> str:
     """Return the complete text of a reference or key, from which a node can parse it again.
 
-    Unlike the result of `str`, the text includes a URL's password and query.
+    Unlike the result of `str`, the text includes a URL's password, folders and query.
     """
     return reference.url if isinstance(reference, FileReference) else str(reference)
+
+
+def exact_text(reference: "Reference") -> str:
+    """Return the text by which a goal is looked up. For a URL, it has the whole path, but no password or query."""
+    return exact_name(reference.url) if isinstance(reference, FileReference) else str(reference)
 
 
 @dataclass(frozen=True, slots=True)
@@ -171,7 +177,7 @@ def tag_or_digest(text: str) -> Digest | str:
 
 @dataclass(frozen=True, slots=True)
 class FileReference:
-    """A file at an `http` or `https` URL. `url` is exactly as given, but `str` hides the password and the query."""
+    """A file at an `http` or `https` URL. `url` is exactly as given, but `str` hides the parts that may be secret."""
 
     url: str = field(repr=False)
 
@@ -192,8 +198,7 @@ class FileReference:
         return cls(text)
 
     def __str__(self) -> str:
-        parts = urlsplit(self.url)
-        return f"{parts.scheme}://{parts.netloc.rpartition('@')[2]}{parts.path}" + ("?…" if parts.query else "")
+        return in_message(self.url)
 
 
 @dataclass(frozen=True, slots=True)

@@ -19,7 +19,15 @@ from pydantic import PlainSerializer, TypeAdapter
 
 from app.access.formats import AccessRecord
 from app.content.names import Name, Resolution
-from app.content.reference import FileReference, FileSelection, ImageReference, ModelReference, Reference, full_text
+from app.content.reference import (
+    FileReference,
+    FileSelection,
+    ImageReference,
+    ModelReference,
+    Reference,
+    exact_text,
+    full_text,
+)
 from app.peer_rpc.documents import GoalReason
 from app.prepare.formats import HAS_GOALS
 
@@ -89,7 +97,7 @@ def alias(reference: Reference) -> str:
     """
     if isinstance(reference, ImageReference) and reference.digest is not None:
         reference = replace(reference, tag=None)
-    return _short_hash(str(reference).removesuffix("?…"))
+    return _short_hash(exact_text(reference))
 
 
 def id_of_entry(goal_id: str, selector: tuple[tuple[str, tuple[str, ...]], ...]) -> str:

@@ -15,7 +15,7 @@ from app.api.models import GoalList
 from app.concurrency.single_flight import SingleFlight
 from app.content.digest import Digest
 from app.content.key import ContentKey
-from app.content.reference import ALL_FILES, FileReference, ImageReference, ModelReference, Reference
+from app.content.reference import ALL_FILES, FileReference, ImageReference, ModelReference, Reference, exact_text
 from app.keep.formats import AdvertisementKind, KeptCopy, alias, id_of_goal
 from app.keep.goal import Goal, GoalProgress
 from app.keep.keep_list.entries import ListEntry
@@ -93,8 +93,11 @@ class StatusReporter:
     def _replicas(self, entry: ListEntry) -> frozenset[str]:
         return self._kept.replicas_for(entry, self._kept.replicas(entry.goal))
 
-    async def of_cluster(self, reference: Reference | None) -> GoalList:
-        """Return one status row for each goal in the cluster, or only for the goals that match `reference`."""
+    async def of_cluster(self, reference: Reference | None, *, has_key: bool) -> GoalList:
+        """Return one status row for each goal in the cluster, or only for the goals that match `reference`.
+
+        The rows have the whole paths of URLs only if the client has proved that it can read the node's key (`has_key`).
+        """
         responses = {self._advertisements.me: self.own()} | await self._asking.ask(None, self._ask_all)
         responded = {node: response for node, response in responses.items() if response is not None}
         undecided = self._kept.undecided(list(self._others.live()))
@@ -103,7 +106,8 @@ class StatusReporter:
         for identity, by_node in self._by_goal(responded).items():
             entries = self._kept.entries_of(identity)
             if wanted is None or wanted in _aliases(entries, by_node):
-                row = row_of(identity, self._name(entries, by_node), entries, by_node, undecided, self._kept)
+                name = self._name(entries, by_node, has_key=has_key)
+                row = row_of(identity, name, entries, by_node, undecided, self._kept)
                 row = with_replaced(row, responded)
                 is_unknown = row.reason == "kept" and self._kept.is_outdated(identity)
                 rows.append(waiting_for(self._advertisements.me, row) if is_unknown else row)
@@ -221,12 +225,13 @@ class StatusReporter:
             self._consent, is_anonymous=is_anonymous, is_private_model=kept_copy is not None and kept_copy.is_private
         )
 
-    def _name(self, entries: Sequence[ListEntry], by_node: Mapping[str, GoalReport]) -> str | None:
+    def _name(self, entries: Sequence[ListEntry], by_node: Mapping[str, GoalReport], *, has_key: bool) -> str | None:
         if not entries:
             names = (report.name for report in by_node.values() if is_shown(self._consent, is_anonymous=True))
             return next(filter(None, names), None)
         if self._is_shown(entries[0].goal) and not any(report.is_private for report in by_node.values()):
-            return str(entries[0].goal.reference)
+            reference = entries[0].goal.reference
+            return exact_text(reference) if has_key else str(reference)
         return f"entry {(self._kept.entries or []).index(entries[0]) + 1} of the list"
 
 

@@ -36,7 +36,7 @@ The modules
 -----------
 
     the run       `start` checks the number and runs the steps; `documents` reads and replaces files for them
-    the steps     `first_format`, `file_headers`, `kept_copies` and `age_marks`
+    the steps     `first_format`, `file_headers`, `kept_copies`, `age_marks` and `url_labels`
     at requests   `former_keys` finds what cannot be renamed at the start
 """
 

@@ -47,14 +47,20 @@ def is_shown(consent: str, *, is_anonymous: bool, is_private_model: bool = False
     return not is_private_model and (consent == "cluster" or (consent == "auto" and is_anonymous))
 
 
+def _truncated(name: str) -> str:
+    return name if len(name) <= NAME_LENGTH_MAX else f"{name[: NAME_LENGTH_MAX - 1]}…"
+
+
 class Labels:
     """The names under which clients have requested this node's content.
 
-    Iteration yields the least recently requested label first.
+    Iteration yields the least recently requested label first. `unsaved` is the text of the file, if the migration could
+    not write it.
     """
 
-    def __init__(self, layout: Layout, consent: str, *, limit: int = LABELS_MAX) -> None:
+    def __init__(self, layout: Layout, consent: str, *, unsaved: str | None = None, limit: int = LABELS_MAX) -> None:
         self.consent = consent
+        self._unsaved = unsaved
         self._path = layout.labels
         self._labels: FIFOCache[tuple[str, str | None], Label] = FIFOCache(limit)
         self._is_saved = True
@@ -69,8 +75,10 @@ class Labels:
         `is_anonymous` means that the request had no credential, and nothing in its URL that could be a signature.
         """
         if is_shown(self.consent, is_anonymous=is_anonymous):
-            if len(label.name) > NAME_LENGTH_MAX:
-                label = replace(label, name=f"{label.name[: NAME_LENGTH_MAX - 1]}…")
+            if max(len(label.name), len(label.exact_name or "")) > NAME_LENGTH_MAX:
+                label = replace(
+                    label, name=_truncated(label.name), exact_name=_truncated(label.exact_name or "") or None
+                )
             key = label.name, None if label.is_tag else label.content
             if self._labels.pop(key, None) != label:
                 self._is_saved = False
@@ -122,8 +130,9 @@ class Labels:
             await maintaining
 
     async def _load(self) -> None:
+        unsaved, self._unsaved = self._unsaved, None
         try:
-            saved = await asyncio.to_thread(lambda: SavedLabels.model_validate_json(read_whole(self._path)))
+            saved = await asyncio.to_thread(lambda: SavedLabels.model_validate_json(unsaved or read_whole(self._path)))
         except FileNotFoundError:
             return
         except (OSError, ValueError):
@@ -132,7 +141,7 @@ class Labels:
             if saved.consent == self.consent:
                 for label in saved.labels:
                     self.add(label, is_anonymous=True)
-                self._is_saved = True
+                self._is_saved = unsaved is None
                 return
         self._is_saved = False
 

@@ -4,10 +4,10 @@ A change to the labels needs a step in `app.migrations` (docs/development/design
 """
 
 import hashlib
-from dataclasses import dataclass
-from typing import Literal
+from dataclasses import dataclass, field
+from typing import Annotated, Literal
 
-from pydantic import BaseModel
+from pydantic import BaseModel, Field
 
 from app.content.byte_range import chunk_count
 
@@ -20,10 +20,13 @@ class Label:
     """A name under which a client has requested a manifest or a file, for display in lists.
 
     Attributes:
-        name: `registry/repository:tag`, `registry/repository@digest`, a URL, or `hub://repository@commit`.
+        name: `registry/repository:tag`, `registry/repository@digest`, a URL's `public_name`, or
+            `hub://repository@commit`.
         content: the `Meta.content_id` of the manifest or file.
         size: the size of the manifest or file in bytes.
         scope: for an image, the identity of its repository (`Name.of_scope`).
+        exact_name: for a file, its URL with the whole path. The path may have a token, so this name is not saved, and
+            is shown only to clients that have the node's key.
     """
 
     kind: Literal["image", "file", "model"]
@@ -31,6 +34,7 @@ class Label:
     content: str
     size: int
     scope: str | None = None
+    exact_name: Annotated[str | None, Field(exclude=True)] = field(default=None, repr=False, compare=False)
 
     @property
     def is_tag(self) -> bool:

@@ -1,8 +1,8 @@
 """Gives each request a correlation id, logs it, and measures its duration.
 
 The log is a plain ASGI layer around the application, so that the duration includes the last byte. It has one line per
-request. Query strings and user information are removed, because they contain signatures and passwords. They are removed
-even if the URL after `/blobs/` is percent-encoded as a whole.
+request. Query strings, user information and the folders of a file's URL are removed, because they contain signatures,
+passwords and tokens. They are removed even if the URL is percent-encoded as a whole.
 """
 
 import asyncio
@@ -17,6 +17,7 @@ from prometheus_fastapi_instrumentator import Instrumentator
 from prometheus_fastapi_instrumentator.metrics import Info
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
+from app.content.url_names import last_segment
 from app.observability.metrics import Metrics
 from app.response_outcome import ResponseOutcome
 
@@ -32,10 +33,15 @@ _CORRELATION_ID = re.compile(rb"[\x21-\x7e]{1,128}")
 # The question mark before a query, percent-encoded any number of times.
 _QUERY = re.compile(rb"\?|%(?:25)*3f", re.IGNORECASE)
 
-# User name and password before a URL's host, also percent-encoded. Such requests are refused, but still logged.
-_USERINFO = re.compile(
-    rb"(\A/blobs/+https?(?::|%(?:25)*3a)(?:/|%(?:25)*2f)+)(?:(?!/|%(?:25)*2f).)*(?:@|%(?:25)*40)",
-    re.IGNORECASE | re.DOTALL,
+# A request for a file's URL, of which any part may be percent-encoded. Invalid requests are refused, but still logged,
+# so the scheme may be missing, and a client may have put its token in front of `/blobs`.
+_URL = re.compile(
+    r"""(?P<front>/.*?)?? (?P<route>\A/blobs/+ | (?:/blobs|\A/api/v1/contents)/+ (?=https?(?::|%(?:25)*3a)))
+    (?P<scheme>https?(?::|%(?:25)*3a)(?:/|%(?:25)*2f)+)?
+    (?P<user>(?:(?!/|%(?:25)*2f).)*(?:@|%(?:25)*40))?
+    (?P<host>(?:(?!/|%(?:25)*2f).)*)
+    (?P<path>.*)""",
+    re.IGNORECASE | re.DOTALL | re.VERBOSE,
 )
 
 # Paths that probes, metrics scrapers, the status page and `peerd` commands request frequently; logged at level DEBUG.
@@ -111,14 +117,15 @@ def log_request(
 
 
 def shown_path(raw_path: bytes) -> str:
-    """Return a raw request path for the log, without its query and user information.
+    """Return a raw request path for the log, without its query. A URL in the path loses its other secrets too.
 
     A raw path cannot contain line breaks, so it cannot forge a log line.
     """
-    path: bytes = _QUERY.split(raw_path, 1)[0]
-    if b"@" in path or b"%" in path:  # Most paths have neither, and the substitution is slow.
-        path = _USERINFO.sub(rb"\1***@", path)
-    return path.decode("ascii", "backslashreplace")
+    path: str = _QUERY.split(raw_path, 1)[0].decode("ascii", "backslashreplace")
+    if (url := _URL.match(path)) is None:
+        return path
+    front, user = "/…" if url["front"] else "", "***@" if url["user"] else ""
+    return f"{front}{url['route']}{url['scheme'] or ''}{user}{url['host']}{last_segment(url['path'])}"
 
 
 def instrument(app: FastAPI, metrics: Metrics, hubs: Iterable[str]) -> None:

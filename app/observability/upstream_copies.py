@@ -8,10 +8,10 @@ were never downloaded do not count, so the number is also 1 if only one range of
 The result is a lower bound. A bit is set even if only a part of its range was received, so the bitmap may overstate the
 distinct bytes.
 
-An image is named `<registry>/<repository>`, a model `<hub's host>/<repository>`, and a file by host and path, without
-the query, which may contain a signature. If not every client may know a name, only the registry or host is shown
-(`is_shown`). A blob that several images share counts for the image through which it was downloaded. Manifests are not
-counted. Neither are responses that are not cached, because it is unknown whether two of them have the same content.
+An image is named `<registry>/<repository>`, a model `<hub's host>/<repository>`, and a file by its host and the last
+segment of its path. If not every client may know a name, only the registry or host is shown (`is_shown`). A blob that
+several images share counts for the image through which it was downloaded. Manifests are not counted. Neither are
+responses that are not cached, because it is unknown whether two of them have the same content.
 """
 
 import time
@@ -78,7 +78,7 @@ class Received:
 
 
 def name_of(location: Location, consent: str) -> str:
-    """Return the name to display for an image or file, without query, user name and password.
+    """Return the name to display for an image or file, without the parts of a URL that may be secret.
 
     If not every client may see the name, return only the host.
     """

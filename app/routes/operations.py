@@ -248,12 +248,14 @@ async def _has_key(node: NodeServices, proof: str | None) -> bool:
     return False
 
 
-async def list_goals(request: Request, *, reference: str | None) -> models.GoalList:
+async def list_goals(request: Request, *, reference: str | None, x_peerd_key_proof: str | None) -> models.GoalList:
     """Return the status of the content that is on the keep list, or that nodes unpack ahead of a pull.
 
     If `reference` is given, the list is limited to that reference.
     """
-    return await node_of(request).goals.of_cluster(None if reference is None else parse_reference(reference))
+    node = node_of(request)
+    has_key = await _has_key(node, x_peerd_key_proof)
+    return await node.goals.of_cluster(None if reference is None else parse_reference(reference), has_key=has_key)
 
 
 async def list_contents(request: Request, *, limit: int, after: str | None) -> models.ContentList:

@@ -53,7 +53,7 @@ def pull(node: Node, world: World, repository: str, authorization: str | None = 
 
 def read_everything(node: Node, world: World) -> tuple[set[str], set[str]]:
     """Returns the public names, and those that only `--consent cluster` shows."""
-    files = f"{world.origin.url}/files"
+    files, shown = f"{world.origin.url}/files", f"{world.origin.url}/…"
     pull(node, world, "open/app")
     pull(node, world, "alice/app", ALICE)
     get(node, f"/blobs/{files}/open")
@@ -61,8 +61,8 @@ def read_everything(node: Node, world: World) -> tuple[set[str], set[str]]:
     get(node, f"/blobs/{files}/signed?sv=1&sig=right")
     get(node, "/hf/org/open/resolve/main/model.bin")
     get(node, "/hf/org/gated/resolve/main/model.bin", TOKEN)
-    public = {"reg.test/open/app:v1", f"{files}/open", "hf://org/open"}
-    return public, {"reg.test/alice/app:v1", f"{files}/mine", f"{files}/signed"}
+    public = {"reg.test/open/app:v1", f"{shown}/open", "hf://org/open"}
+    return public, {"reg.test/alice/app:v1", f"{shown}/mine", f"{shown}/signed"}
 
 
 def test_images_count_their_layers_and_follow_their_tags(tmp_path: Path) -> None:
@@ -134,13 +134,13 @@ def test_other_nodes_get_no_private_names(world: World, tmp_path: Path) -> None:
         pull(trusted, world, "open/app")
         get(lenient, f"/blobs/{world.origin.url}/files/mine", ALICE)
         assert names(trusted) == {"reg.test/alice/app:v1", "reg.test/open/app:v1"}
-        assert names(lenient) == {f"{world.origin.url}/files/mine"}
+        assert names(lenient) == {f"{world.origin.url}/…/mine"}
         assert names(plain, "?all_nodes=true") == {"reg.test/open/app:v1"}
         assert len(items(plain, "?all_nodes=true")) == 3
 
 
 def test_cluster(world: World, tmp_path: Path) -> None:
-    url = world.origin.at("/[red]a[/red].bin", file(b"x" * 2048, ETag='"1"'))
+    url = world.origin.at("/[red]a.bin", file(b"x" * 2048, ETag='"1"'))
     with running_nodes(tmp_path, 3, *world.options) as nodes:
         for node in nodes[1:]:
             pull(node, world, "open/app")

@@ -59,7 +59,7 @@ def after(*downloads: Sequence[tuple[Content, int, int]]) -> Image:
 
 def test_three_nodes_that_share_the_download_make_one_copy() -> None:
     image = after(*([(content("a", 3 * MIB), start, start + MIB)] for start in (0, MIB, 2 * MIB)))
-    assert (image.name, image.size_bytes, image.upstream_bytes) == ("store.test/data/disk.img", 3 * MIB, 3 * MIB)
+    assert (image.name, image.size_bytes, image.upstream_bytes) == ("store.test/…/disk.img", 3 * MIB, 3 * MIB)
     assert image.copies == 1
 
 
@@ -231,7 +231,7 @@ def test_credentials_are_not_kept() -> None:
         (
             "cluster",
             FileAtUrl("https://acct.blob.test:8443/a/b%20c?sv=1&sig=secret", requester=Requester.NODE),
-            "acct.blob.test:8443/a/b%20c",
+            "acct.blob.test:8443/…/b%20c",
         ),
         ("cluster", FileAtUrl("https://user:secret@host.test/a#secret", requester=Requester.NODE), "host.test/a"),
         ("cluster", FileAtUrl("https://host.test/a;jsessionid=secret", requester=Requester.NODE), "host.test/a"),

@@ -80,7 +80,7 @@ READS = [
         "operations.list_pulls",
         {"all_nodes": False, "image": "app", "x_peerd_key_proof": None, "limit": 100},
     ),
-    ("/api/v1/goals?reference=app:1", "operations.list_goals", {"reference": "app:1"}),
+    ("/api/v1/goals?reference=app:1", "operations.list_goals", {"reference": "app:1", "x_peerd_key_proof": None}),
     ("/api/v1/transfers", "operations.list_transfers", {}),
     ("/api/v1/history", "operations.get_history", {}),
     ("/api/v1/images", "operations.list_images", {}),

@@ -19,6 +19,7 @@ from app.content.validator import Validator
 from app.keep.goal import Goal
 from app.keep.kept_copies import stored_kept_copies
 from app.migrations import FORMAT, migrate
+from app.observability.content_labels import Labels
 from tests.cache.unopened import unopened_cache
 from tests.support.trees import files_in
 
@@ -203,3 +204,32 @@ class TestAgeMarks:
         layout.labels.write_text("mine")
         migrate(layout, list)
         assert layout.labels.read_text() == "mine"
+
+
+class TestUrlLabels:
+    @pytest.mark.parametrize(
+        ("kind", "stored", "migrated"),
+        [
+            ("file", "https://a.test/t/secret/tool.conda", "https://a.test/…/tool.conda"),
+            ("file", "https://a.test/t%2Fsecret%2Ftool.conda", "https://a.test/…/tool.conda"),
+            ("file", "https://a.test/t/truncated-secr…", "https://a.test/…/"),
+            ("file", "https://a.test/…/tool.conda", "https://a.test/…/tool.conda"),
+            ("file", "https://a.test/tool.conda", "https://a.test/tool.conda"),
+            ("model", "hf://org/model/a@c", "hf://org/model/a@c"),
+        ],
+    )
+    def test_folders_leave_the_disk(self, layout: Layout, kind: str, stored: str, migrated: str) -> None:
+        label = {"kind": kind, "name": stored, "content": "url:1", "size": 2}
+        write(layout.labels, {"consent": "auto", "labels": [label]})
+        migrate(layout, list)
+        assert read(layout.labels) == {"consent": "auto", "labels": [label | {"name": migrated}]}
+
+    async def test_labels_that_the_disk_refused_are_used_and_saved_later(self, layout: Layout) -> None:
+        def saved(name: str) -> dict[str, object]:
+            return {"consent": "auto", "labels": [{"kind": "file", "name": name, "content": "url:1", "size": 2}]}
+
+        write(layout.labels, saved("https://a.test/secret/b"))
+        labels = Labels(layout, "auto", unsaved=json.dumps(saved("https://a.test/…/b")))
+        async with labels.stored(set):
+            assert [label.name for label in labels] == ["https://a.test/…/b"]
+        assert read(layout.labels) == saved("https://a.test/…/b")

@@ -360,7 +360,7 @@ def test_names_of_an_image_a_file_and_a_model(
 ) -> None:
     built = images.publish("team/named", layer("named"))
     pull(nodes[0], "team/named", built)
-    url = origin.at("/data/<img/src=x>.bin", file(b"x" * 2048, ETag='"1"'))
+    url = origin.at("/<img>.bin", file(b"x" * 2048, ETag='"1"'))
     assert nodes[0].ask(f"/blobs/{url}").status == 200
     commit = hub.repository("org/tiny").push({"config.json": b"{}", "model.safetensors": bytes(MIB)})
     assert nodes[0].ask("/hf/org/tiny/resolve/main/model.safetensors").status == 200

@@ -25,6 +25,7 @@ from app.content.names import Name
 from app.content.requester import Requester
 from app.content.source import RequestCollapser
 from app.content.url_digest import digest_in_url, is_at_registry
+from app.content.url_names import exact_name
 from app.errors import ContentUnknown, PeerdError, SourceLied, UpstreamDenied, UpstreamError, UpstreamRejected
 from app.migrations import former_keys
 from app.observability.content_labels import Labels
@@ -87,7 +88,8 @@ class ContentAccess:
         """
         found = await self._find(location)
         if isinstance(location, FileAtUrl) and location.repository is None and found.entry is not None:
-            label = Label("file", location.name, found.entry.meta.content_id, found.entry.meta.size)
+            meta = found.entry.meta
+            label = Label("file", location.name, meta.content_id, meta.size, exact_name=exact_name(location.url))
             authorized = found.content.location  # This lacks the client's headers if they do not matter.
             self._labels.add(label, is_anonymous=isinstance(authorized, FileAtUrl) and authorized.is_anonymous)
         return found

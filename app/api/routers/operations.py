@@ -108,10 +108,12 @@ async def list_pulls(
 
 
 @router.api_route("/api/v1/goals", methods=["GET", "HEAD"], response_model=GoalList)
-async def list_goals(request: Request, reference: str | None = None) -> GoalList | Response:
+async def list_goals(
+    request: Request, reference: str | None = None, x_peerd_key_proof: Annotated[str | None, Header()] = None
+) -> GoalList | Response:
     """List what is kept or prepared."""
     require_exact_path(request)
-    return await operations.list_goals(request, reference=reference)
+    return await operations.list_goals(request, reference=reference, x_peerd_key_proof=x_peerd_key_proof)
 
 
 @router.api_route("/api/v1/contents", methods=["GET", "HEAD"], response_model=ContentList)

@@ -64,7 +64,7 @@ def command(
     """
     recognise(node)
     listed = api.items(node, all_nodes=cluster, limit=limit, image=image or None, key=key)
-    goals = GoalList(goals=[], unanswered=[], faults=[]) if image else api.goals(node)
+    goals = GoalList(goals=[], unanswered=[], faults=[]) if image else api.goals(node, key=key)
     if as_json:
         more = goals.model_dump(mode="json", include={"goals"}) if goals.goals else {}
         fields = listed.model_dump(mode="json", exclude=None if image else {"holders"})

@@ -17,7 +17,7 @@ from app.api_client.node import NodeClient, recognise
 from app.cli.node_option import node_option
 from app.cli.options import ExampleCommand, parsed_by
 from app.cli.texts import client_group_text, name_text, remarks
-from app.content.reference import parse_reference
+from app.content.reference import exact_text, parse_reference
 from app.errors import Unobtainable
 from app.settings.values import parse_duration
 
@@ -51,7 +51,7 @@ def command(*, references: tuple[str, ...], node: NodeClient, timeout: float) ->
     It starts nothing, and also waits for a reference that no node knows yet. After the timeout, it names the nodes
     that are not ready and why, and exits with 1. Name an image by its digest if its tag has just moved.
     """
-    names = [str(parse_reference(text)).removesuffix("?…") for text in references]
+    names = [exact_text(parse_reference(text)) for text in references]
     recognise(node)
     console = Console(stderr=True)
     columns = ("{task.description}", rich.progress.BarColumn(bar_width=None), "{task.fields[nodes]}")

@@ -1,0 +1,58 @@
+"""A token in the path of a URL reaches no list, log or file. Only a client with the node's key sees the path."""
+
+import json
+from collections.abc import Iterator
+from pathlib import Path
+from urllib.parse import quote
+
+import pytest
+
+from app.api_client import api
+from tests.admin.conftest import client, wait_until_ended
+from tests.keep.lists import QUICK, wait, write_list
+from tests.support.certificates import certify
+from tests.support.nodes import running_nodes
+from tests.support.origin import Origin, always, file
+from tests.upstream.conversation import response
+
+pytestmark = pytest.mark.system
+
+TOKEN = "made-up-6f1c0a9e"
+LISTS = ("items", "items?all_nodes=true", "contents", "transfers", "images", "goals", "status", "findings")
+
+
+@pytest.fixture
+def origin() -> Iterator[Origin]:
+    with Origin.running() as running:
+        yield running
+
+
+def test_only_a_client_with_the_key_sees_the_path(origin: Origin, tmp_path: Path) -> None:
+    def serve(name: str) -> str:
+        return origin.at(f"/t/{TOKEN}/{name}", file(name.encode(), ETag=f'"{name}"'))
+
+    read, kept = serve("read"), serve("kept")
+    failing = [origin.at(f"/t/{TOKEN}/{status}", always(response(status))) for status in (400, 403, 404)]
+    failing.append(origin.at(f"/t/{TOKEN}/loop", always(response(302, Location=f"/t/{TOKEN}/loop"))))
+    trust = list(certify(tmp_path / "certs", {"node-1": "127.0.0.1", "node-2": "127.0.0.2"}).values())
+    options = (*write_list(tmp_path / "peerd.yaml", [kept, failing[1]]), *QUICK, "--log-level", "debug")
+    (tmp_path / "nodes").mkdir()
+    with running_nodes(tmp_path / "nodes", 2, *options, trust=trust) as nodes:
+        first, second = nodes
+        wait(first, kept)
+        assert first.ask(f"/blobs/{read}").body == first.ask(f"/blobs/{quote(read, safe='')}").body == b"read"
+        assert all(first.ask(f"/blobs/{url}").status >= 400 for url in failing)
+        preheat = wait_until_ended(first, api.start_preheat(client(first), failing, "all"))
+
+        shown = [node.ask(f"/api/v1/{one}").body.decode() for node in nodes for one in LISTS]
+        key = (tmp_path / "certs/node-2.key").read_bytes()
+        assert {one.name for one in api.items(client(second), all_nodes=True, limit=10, key=key).items} == {read, kept}
+        assert api.goals(client(second), key=key).goals[0].name == kept
+        names = {one["name"] for one in json.loads(second.ask("/api/v1/items?all_nodes=true").body)["items"]}
+        assert names == {f"{origin.url}/…/read", f"{origin.url}/…/kept"}
+
+        shown += [preheat.model_dump_json(), api.purge(client(first), read, all_nodes=False).model_dump_json()]
+    assert [text for text in shown if TOKEN in text] == []
+    stored = [path for path in (tmp_path / "nodes").rglob("*") if path.is_file()]
+    assert {".log", ".json"} <= {path.suffix for path in stored}
+    assert [path for path in stored if TOKEN.encode() in path.read_bytes()] == []
