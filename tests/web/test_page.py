@@ -222,6 +222,7 @@ def wait_until_unreachable(page: Browser) -> None:
             "cannot reach peerd on node-1" in page.text("#unreachable")
             and (page.text("#health"), page.run("document.title")) == ("Unknown", "peerd: node-1 (unreachable)")
             and page.text("#members [data-key='member node-1'] .state") == "unreachable"
+            and "alive" not in {page.text("#members-count").split()[-1], *texts(page, "#members .state")}
             and all(re.search(r"as of (\d.* ago|just now)", part) for part in parts)
         )
 
@@ -630,6 +631,12 @@ def test_pod_in_back_off_hides_no_slow_pull(page: Browser) -> None:
     assert page.text("#failed-pulls") == "Pulls failed on 1 node"
     assert page.text("#failure-remark").startswith("latest: r.test/typo:1 on a · failed")
     assert page.text("#rollout-name") == "r.test/app:1"
+    assert not texts(page, "#failure-private:not([hidden])")
+
+
+def test_failed_pull_says_why_its_name_is_hidden(page: Browser) -> None:
+    show_pulls(page, record("a", 0, 1, None, state="failed"))
+    page.wait_for("#failure-private:not([hidden])", "may be private")
 
 
 def bottom_of(page: Browser, selector: str) -> float:

@@ -10,7 +10,7 @@ const before = new Map();
 
 // `notJoined` has the addresses of the nodes that should run peerd, and are no members.
 export function members(known, notJoined) {
-  const current = known.map((member) => (member.me && isUnreachable() ? { ...member, state: "failed", stateText: "unreachable" } : member));
+  const current = isUnreachable() ? known.map(withoutContact) : known;
   const list = [...current, ...notJoined.map((name) => ({ name, state: "failed", stateText: "not joined" }))];
   announce(list);
   const shown = list.length > SHOWN_MAX ? mostRelevant(list) : list;
@@ -20,7 +20,16 @@ export function members(known, notJoined) {
   legend(byId("members-legend"), DELIVERED_SOURCES.filter(([source]) => sum[source] > 0));
 }
 
-const aliveText = (list) => `${list.filter((member) => member.state === "alive").length} of ${list.length} alive`;
+// Without its own node, the page knows only what the others were.
+function withoutContact(member) {
+  if (member.me) return { ...member, state: "failed", stateText: "unreachable" };
+  return member.state === "alive" ? { ...member, state: "unknown", stateText: "was alive" } : member;
+}
+
+function aliveText(list) {
+  if (isUnreachable()) return `${list.length} last known`;
+  return `${list.filter((member) => member.state === "alive").length} of ${list.length} alive`;
+}
 
 // Of many members, show failed ones first, then this node, then others.
 function mostRelevant(list) {
@@ -48,8 +57,8 @@ function create(row) {
   const name = make("th", { scope: "row" }, make("b"), make("span", { className: "badge", hidden: !row.member.me }, "this node"));
   const state = make("td", {}, make("span", { className: "state" }));
   const cache = make("td", { dataset: { label: "Cache" } }, make("div", { className: "meter" }, make("i")), make("span"), make("p", { className: "remark" }));
-  const sent = make("td", { dataset: { label: "Served" } }, make("div", { className: "split", attributes: { role: "img" } }), make("span"));
-  const numbers = ["Cache hits", "To peers", "Keys"].map((label) => make("td", { className: "number", dataset: { label } }));
+  const sent = make("td", { dataset: { label: "To clients" } }, make("div", { className: "split", attributes: { role: "img" } }), make("span"));
+  const numbers = ["From cache or peers", "To peers", "Keys"].map((label) => make("td", { className: "number", dataset: { label } }));
   return make("tr", {}, name, state, cache, sent, ...numbers);
 }
 

@@ -80,6 +80,7 @@ function showFailures() {
   if (failed.length === 0) return;
   setText(byId("failed-pulls"), `Pulls failed on ${plural(new Set(failed.map((one) => one.node)).size, "node")}`);
   describe(byId("failure-remark"), latestFailure(), "latest: ");
+  byId("failure-private").hidden = rolloutOf(latestFailure(), rollouts).pulls.some((one) => one.image !== null);
 }
 
 function describe(element, pull, prefix = "") {
