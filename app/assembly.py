@@ -1,5 +1,6 @@
 """Builds a running node from the components of the other packages, and shuts them down in reverse order."""
 
+import asyncio
 import logging
 import random
 from collections.abc import AsyncIterator, Callable, Mapping
@@ -15,7 +16,7 @@ from app.cache.chunk_cache import ChunkCache
 from app.cache.layout import Layout
 from app.concurrency.tasks import Tasks
 from app.concurrency.threads import Threads
-from app.containerd.mirrors import watched_mirrors
+from app.containerd.mirrors import NodeMirrors
 from app.containerd.store import ContainerdStore, SharedBlobs
 from app.doctor.dns import WatchedDns
 from app.doctor.health import Health
@@ -91,7 +92,9 @@ async def running(
         recent_errors = RecentErrors()
         stack.enter_context(recent_errors.listening())
         sockets = stack.enter_context(listening(settings, inherited))
-        listeners = await stack.enter_async_context(Listeners(sockets, settings.drain_timeout, falls_back))
+        mirrors = await asyncio.to_thread(NodeMirrors, settings)
+        listeners = Listeners(sockets, settings.drain_timeout, falls_back, mirrors.certificate.context)
+        await stack.enter_async_context(listeners)
         base = await _open(settings, environ, sockets.get("peer"), stack)
         node, seen_by_pods, for_peers = await _build(
             settings, base, stack, recent_errors, read_labels, HelmRelease.of(environ)
@@ -108,7 +111,7 @@ async def running(
         listeners.serve(http=for_clients, metrics=monitoring_only(app), hub=hub)
 
         # Do this only when the node can serve, because containerd reads `hosts.toml` at its next pull.
-        await stack.enter_async_context(watched_mirrors(settings, base.threads.disk))
+        await stack.enter_async_context(mirrors.watched(base.threads.disk))
         await stack.enter_async_context(node.health.watching())
         await stack.enter_async_context(node.pulls.watching())
         stack.enter_context(handover.offered(settings.cache_dir))

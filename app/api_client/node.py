@@ -12,6 +12,7 @@ import threading
 from collections.abc import Iterator, Mapping
 from contextlib import ExitStack, closing, contextmanager, suppress
 from dataclasses import dataclass, field
+from pathlib import Path
 from typing import Any, Final
 from urllib.parse import quote, urlsplit
 
@@ -129,12 +130,13 @@ class NodeClient:
     """A client for the node at `url`, such as `http://127.0.0.1:5000`.
 
     `silence_seconds` is the timeout for each read or write. `requests` tracks the running requests, so that they can be
-    aborted.
+    aborted. `ca` is the file of the only CA to trust at an `https` URL, or None for the system's CAs.
     """
 
     url: str
     silence_seconds: float = _SILENCE_SECONDS
     requests: RequestGroup = field(default_factory=RequestGroup, compare=False, repr=False)
+    ca: Path | None = None
 
     def __post_init__(self) -> None:
         """Check that the URL consists of scheme, host and optional port only."""
@@ -166,7 +168,9 @@ class NodeClient:
             httpx.TransportError: the connection failed while the caller read the body.
         """
         tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-        if urlsplit(self.url).scheme == "https":  # Loading the CAs takes longer than most requests.
+        if self.ca is not None:
+            tls.load_verify_locations(self.ca)
+        elif urlsplit(self.url).scheme == "https":  # Loading the CAs takes longer than most requests.
             tls.load_default_certs()
         # Use neither a proxy from the environment nor a login from the URL.
         client = httpx.Client(verify=tls, timeout=self.silence_seconds, trust_env=False, auth=httpx.Auth())
@@ -200,7 +204,7 @@ class NodeClient:
             yield response
 
     def _unreachable(self, method: str, error: httpx.TransportError) -> NodeUnreachable:
-        if isinstance(_system_error(error), ConnectionRefusedError):
+        if isinstance(system_error(error), ConnectionRefusedError):
             return NodeUnreachable(
                 f"nothing listens at {self.url}: start a node (`peerd serve`), or set another one with --node or PEERD_NODE"
             )
@@ -214,7 +218,7 @@ class NodeClient:
 
 def fault_text(error: BaseException) -> str:
     """Return the text of an error for users, such as `Connection refused`, without the error number."""
-    return getattr(_system_error(error), "strerror", None) or str(error) or type(error).__name__
+    return getattr(system_error(error), "strerror", None) or str(error) or type(error).__name__
 
 
 def _beginning(answer: httpx.Response, size_max: int) -> bytes:
@@ -228,7 +232,7 @@ def _beginning(answer: httpx.Response, size_max: int) -> bytes:
     return body[:size_max]
 
 
-def _system_error(error: BaseException | None) -> OSError | None:
+def system_error(error: BaseException | None) -> OSError | None:
     """Return the OSError that httpx has wrapped in `error`, or None if there is none."""
     while error is not None and not isinstance(error, OSError):
         error = error.__context__

@@ -33,6 +33,12 @@ class Before(StrEnum):
 MADE_BY_PEERD: Final = ".made-by-peerd"
 """An empty file which shows that peerd has created `<hosts-dir>` itself."""
 
+CA_FILE: Final = "peerd-{host}.pem"
+"""The certificate of the mirror listener at `host`, in `<hosts-dir>`. `*.crt` would mean a registry's CA."""
+
+KEY_FILE: Final = ".peerd-{host}.key"
+"""The private key for `CA_FILE`, followed by a copy of that certificate."""
+
 MANAGED_LIST: Final = ".kept-by-peerd"
 """The file that lists the registries whose `hosts.toml` a running node maintains, one on each line."""
 

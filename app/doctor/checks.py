@@ -18,8 +18,8 @@ from pathlib import Path
 
 from app.api.models import Status
 from app.api_client import api
-from app.api_client.node import NodeClient, NodeUnreachable, NotPeerd, fault_text, recognise
-from app.containerd.mirrors import mirror_url, node_url
+from app.api_client.node import NodeClient, NodeUnreachable, NotPeerd, fault_text, recognise, system_error
+from app.containerd.mirrors import ca_file
 from app.doctor.certificate import check_certificate
 from app.doctor.disk import check_disk
 from app.doctor.finding import Finding, Severity, counted, failed, ok, warning
@@ -95,18 +95,17 @@ def _checks(
     now: dt.datetime,
 ) -> Iterator[Finding]:
     """Run the checks, and yield their findings in the order in which an operator should deal with them."""
-    url = mirror_url(settings)
     listener = settings.http_addr
     if status:
         # The running node may have been started with other options than this command.
         listener = Address.parse(status.node.doors.http)
-        url = node_url(listener.host, listener.port)
+    url = f"https://{listener.mirror_listener}"
     mirroring = observe_mirroring(settings, url)
     for findings in examine_mirroring(mirroring).values():
         yield from findings
     yield from check_logins(mirroring)
     if mirroring.mirrors:
-        yield check_endpoint(url)
+        yield check_endpoint(url, ca_file(mirroring.config.mirror_folder, listener.mirror_listener.host))
     if overlaybd := check_overlaybd(overlaybd_config, listener, (socket.gethostname(), settings.advertise_host)):
         yield overlaybd
     yield about_node
@@ -119,10 +118,16 @@ def _checks(
     yield from advise_igzip(mirroring.containerd, is_installed=shutil.which("igzip") is not None)
 
 
-def check_endpoint(url: str) -> Finding:
-    """Check that peerd responds at `url`, the URL that `hosts.toml` gives to containerd."""
+def check_endpoint(url: str, ca: Path) -> Finding:
+    """Check that peerd responds at `url` with a certificate from `ca`. `hosts.toml` gives both to containerd."""
     try:
-        recognise(NodeClient(url, silence_seconds=_RESPONSE_SECONDS))
+        recognise(NodeClient(url, silence_seconds=_RESPONSE_SECONDS, ca=ca))
+    except OSError as error:
+        return failed(
+            "mirror door",
+            f"{ca} is unusable ({fault_text(error)}), and containerd fails every pull whose hosts.toml names it",
+            "run `peerd hosts install` with peerd's options, or restore the files with `peerd hosts restore`",
+        )
     except NotPeerd as error:
         return failed(
             "mirror door",
@@ -130,6 +135,12 @@ def check_endpoint(url: str) -> Finding:
             "start peerd with another --http-addr and run `peerd hosts install` with peerd's options, or run `peerd hosts restore`",
         )
     except NodeUnreachable as error:
+        if isinstance(system_error(error), ssl.SSLError):
+            return failed(
+                "mirror door",
+                f"{url} does not present the certificate in {ca}, so containerd pulls without peerd",
+                f"stop any other program at that address, and start peerd as a user that can read the key in {ca.parent}",
+            )
         return failed(
             "mirror door",
             f"{url} does not respond ({fault_text(error.__cause__ or error)}), and each pull waits for it first",

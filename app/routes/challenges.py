@@ -54,7 +54,7 @@ def challenges_for(request: Request, denial: UpstreamDenied) -> list[str]:
         # registries lock accounts after a few failures.
         is_retry = request.method == "HEAD" and clients.has_asked_registry(headers)
         if can_log_in_here(request):
-            realm = f"http://{request.headers['Host']}/v2/token{'?retry=1' if is_retry else ''}"
+            realm = f"{request.scope['scheme']}://{request.headers['Host']}/v2/token{'?retry=1' if is_retry else ''}"
             return [f'Bearer realm="{realm}",service="{request.scope[REGISTRY]}"']
         if is_retry:
             return []

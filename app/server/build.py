@@ -5,6 +5,7 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import AsyncExitStack
 from functools import partial
 from socket import socket
+from ssl import SSLContext
 from typing import Self
 
 from starlette.responses import PlainTextResponse
@@ -14,7 +15,7 @@ from app.server.for_clients import serve_clients
 from app.server.for_peers import serve_peers
 from app.server.listener import Listener
 from app.server.messages import App, Message, Receive, Send
-from app.server.sockets import LOCALHOST
+from app.server.sockets import LOCALHOST, MIRROR
 
 START_SECONDS = 25.0
 """If peerd is still starting after this time, it responds with 503 to clients that can fall back to the registry.
@@ -29,6 +30,8 @@ class Listeners:
 
     `falls_back` tells from a request's headers whether the client can ask the registry instead. Such a request gets
     status 503 if peerd is still starting START_SECONDS after this object was created.
+
+    `mirror_tls` returns the TLS context for a new connection to the mirror listener.
     """
 
     def __init__(
@@ -36,7 +39,9 @@ class Listeners:
         sockets: Mapping[str, socket],
         drain_seconds: float,
         falls_back: Callable[[Sequence[tuple[bytes, bytes]]], bool],
+        mirror_tls: Callable[[], SSLContext],
     ) -> None:
+        self._mirror_tls = mirror_tls
         self._falls_back = falls_back
         self._overdue_at = asyncio.get_running_loop().time() + START_SECONDS
         self._sockets = sockets
@@ -48,11 +53,13 @@ class Listeners:
 
     async def __aenter__(self) -> Self:
         # Metrics first, so that this listener closes last.
-        for name in ("metrics", "hub", LOCALHOST, "http"):
+        for name in ("metrics", "hub", MIRROR, LOCALHOST, "http"):
             if (bound := self._sockets.get(name)) is not None:
-                app = "http" if name == LOCALHOST else name
+                app = "http" if name in {LOCALHOST, MIRROR} else name
                 seconds = 0.0 if name == "metrics" else self._drain_seconds
-                serving = serve_clients(f"--{app}-addr", bound, partial(self._respond, app), drain_seconds=seconds)
+                title = "the mirror for containerd" if name == MIRROR else f"--{app}-addr"
+                tls = self._mirror_tls if name == MIRROR else None
+                serving = serve_clients(title, bound, partial(self._respond, app), drain_seconds=seconds, tls=tls)
                 self._opened[name] = await self._stack.enter_async_context(serving)
         return self
 

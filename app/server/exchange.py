@@ -28,6 +28,10 @@ SEND_BYTES_MIN and at most SEND_BYTES_MAX."""
 SEND_BYTES_MIN = 16 << 10
 SEND_BYTES_MAX = 4 << 20
 
+TLS_SEND_BYTES_MAX = 256 << 10
+"""With TLS, a response sends at most this many bytes at a time. OpenSSL keeps a buffer of that size for as long as the
+connection is open."""
+
 LOOP_BYTES_MAX = 1 << 20
 """The event loop itself reads at most this many bytes of a file at a time. A larger read runs in a thread, because it
 would block the event loop for longer than the switch to a thread takes."""
@@ -69,6 +73,7 @@ class Wire:
     def __init__(self, transport: asyncio.Transport) -> None:
         self.expects_headers = False
         self.is_closing = transport.is_closing
+        self.has_tls = transport.get_extra_info("sslcontext") is not None
         self._transport = transport
         self._header_block = b""
         self._early = b""
@@ -226,7 +231,8 @@ class Exchange:
     async def _send_slice(self, part: Slice, sent: Callable[[int], None]) -> None:
         offset = part.offset
         stop = part.offset + part.count
-        may_copy = part.count >= COPIED_BYTES_MIN and self._body_bytes + part.count <= self._body_length()
+        is_large = part.count >= COPIED_BYTES_MIN and self._body_bytes + part.count <= self._body_length()
+        may_copy = is_large and not self._wire.has_tls  # A thread writes plain bytes to the socket.
         while offset < stop:
             count = 0
             if may_copy and stop - offset > LOOP_BYTES_MAX:
@@ -268,7 +274,7 @@ class Exchange:
             await asyncio.sleep(0)
         await self._ready()
         share = max(SEND_BYTES_MIN, ALL_SENDS_BYTES // len(self._listener.responses))
-        count = min(stop - offset, SEND_BYTES_MAX, share)
+        count = min(stop - offset, TLS_SEND_BYTES_MAX if self._wire.has_tls else SEND_BYTES_MAX, share)
         if data := _without_waiting(part, offset, count, share):
             self._turn_bytes += len(data)
         else:

@@ -14,8 +14,9 @@ import logging
 import math
 import re
 import socket
+import ssl
 import sys
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from contextlib import AbstractContextManager, asynccontextmanager, nullcontext, suppress
 from functools import partial
 from typing import Any, cast
@@ -32,6 +33,7 @@ from app.server.exchange import Exchange, Wire
 from app.server.listener import Listener
 from app.server.messages import App, BodyBrokenOff, Message, Receive, RequestRefused, Send
 from app.server.restricted import is_operation
+from app.server.tls_transport import TlsTransport
 
 log = logging.getLogger(__name__)
 
@@ -67,8 +69,13 @@ _HOST = re.compile(rb"(?:\[[0-9A-Fa-f:.]+(?:%[\w.~%-]+)?\]|[\w.~!$&'()*+,;=%-]*)
 
 
 @asynccontextmanager
-async def serve_clients(name: str, bound: socket.socket, app: App, *, drain_seconds: float) -> AsyncIterator[Listener]:
-    """Serve `app` on the socket `bound`. At the end of the block, responses have `drain_seconds` to finish."""
+async def serve_clients(
+    name: str, bound: socket.socket, app: App, *, drain_seconds: float, tls: Callable[[], ssl.SSLContext] | None = None
+) -> AsyncIterator[Listener]:
+    """Serve `app` on the socket `bound`. At the end of the block, responses have `drain_seconds` to finish.
+
+    `tls` returns the TLS context for a new connection. Without it, the listener serves plain HTTP.
+    """
     listener = Listener(name, bound, limits.CONNECTIONS_MAX, drain_seconds=drain_seconds)
 
     async def respond(scope: Message, receive: Receive, send: Send) -> None:
@@ -76,7 +83,7 @@ async def serve_clients(name: str, bound: socket.socket, app: App, *, drain_seco
 
     config = uvicorn.Config(
         respond,
-        http=cast("type[asyncio.Protocol]", partial(_ClientConnection, listener)),
+        http=cast("type[asyncio.Protocol]", partial(_ClientConnection, listener, tls)),
         ws="none",
         lifespan="off",
         backlog=listener.most,  # uvloop accepts one connection per iteration, so a burst waits in the kernel.
@@ -117,10 +124,11 @@ class _UvicornServer(uvicorn.Server):
 class _ClientConnection(HttpToolsProtocol):
     """The connection of a client. It implements `listener.AcceptedConnection`."""
 
-    def __init__(self, listener: Listener, **arguments: Any) -> None:
+    def __init__(self, listener: Listener, tls: Callable[[], ssl.SSLContext] | None, **arguments: Any) -> None:
         self._state: dict[str, Any] = {"connection": self}  # Each request gets a copy in its scope.
         super().__init__(**arguments | {"app_state": self._state})
         self._listener = listener
+        self._tls_context = tls
         self._clock = asyncio.get_running_loop()
         self._unparsed = bytearray()
         self._is_in_headers = True
@@ -140,7 +148,8 @@ class _ClientConnection(HttpToolsProtocol):
     # Called by the event loop
 
     def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]
-        self._wire = Wire(transport)
+        self._tls = TlsTransport(transport, self._tls_context()) if self._tls_context else None
+        self._wire = Wire(cast("asyncio.Transport", self._tls or transport))
         super().connection_made(cast("asyncio.Transport", self._wire))
         transport.set_write_buffer_limits(0)  # A response waits until the socket has taken all that was written.
         self._writable.set()
@@ -182,8 +191,11 @@ class _ClientConnection(HttpToolsProtocol):
         return may_read and self._unanswered > 0 and not self._is_in_request
 
     def data_received(self, data: bytes) -> None:
-        if self._is_refused:
-            return
+        if not self._is_refused:
+            self._parse(self._tls.decrypt(data) if self._tls else data)
+
+    def _parse(self, data: bytes) -> None:
+        """Pass as much of the received bytes to uvicorn as it may have now, and keep the rest."""
         self._unparsed += data
         try:
             while self._unparsed and (self._is_in_request or not self._unanswered) and not self._wire.is_closing():

@@ -52,11 +52,11 @@ SHARE = 10
 listeners, and each response may need a cache file too."""
 
 CONNECTIONS_MAX = 2048
-"""The maximum number of connections of a listener without TLS. It limits the listener's memory: a connection with a
+"""The maximum number of connections of a listener for clients. It limits the listener's memory: a connection with a
 request in progress takes about 35 KiB."""
 
 PEER_CONNECTIONS_MAX = 6144
-"""The maximum number of connections of the listener with TLS, which only nodes of the cluster can use. It allows two
+"""The maximum number of connections of the peer listener, which only nodes of the cluster can use. It allows two
 connections for each of 3,000 nodes."""
 
 

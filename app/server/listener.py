@@ -44,7 +44,7 @@ class AcceptedConnection(Protocol):
 class Listener:
     """Tracks and limits the connections of the listening socket `bound`.
 
-    `name` is the command-line option of the socket's address, and `most` is the maximum number of connections.
+    `name` names the listener in the log, and `most` is the maximum number of connections.
 
     Attributes:
         connections: maps each open connection to the bytes of memory that its requests use beyond `limits.OWN_BYTES`.

@@ -14,9 +14,12 @@ from app.settings import Address, Settings
 LOCALHOST = "localhost"
 """The name of an additional socket at 127.0.0.1, which is opened if `--http-addr` is at `[::1]` or `[::]`.
 
-containerd's `hosts.toml` must address such a node as `localhost`. On some systems, such as Ubuntu, that name resolves
+A hand-written `hosts.toml` must address such a node as `localhost`. On some systems, such as Ubuntu, that name resolves
 only to 127.0.0.1.
 """
+
+MIRROR = "mirror"
+"""The name of the socket that serves the API of `--http-addr` with TLS. The `hosts.toml` files from peerd name it."""
 
 
 class ListenError(Exception):
@@ -68,6 +71,8 @@ def endpoints_of(settings: Settings) -> dict[str, Endpoint]:
     endpoints = {"http": Endpoint("--http-addr", http)}
     if http.host in {"::1", "::"} and http.port != 0:
         endpoints[LOCALHOST] = Endpoint(f"--http-addr {http}, as localhost", Address("127.0.0.1", http.port))
+    if http.port != 0:
+        endpoints[MIRROR] = Endpoint(f"--http-addr {http}, with TLS for containerd", http.mirror_listener)
     for_other_hosts = {
         "metrics": settings.metrics_addr,
         "hub": settings.hub_addr,

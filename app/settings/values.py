@@ -200,6 +200,22 @@ class Address:
         """Whether the host is `0.0.0.0` or `::`, which stand for all local addresses."""
         return self.host in {"0.0.0.0", "::"}
 
+    @property
+    def mirror_listener(self) -> "Address":
+        """The address at which containerd reaches, with TLS, the node that has this `--http-addr`.
+
+        The thousands of the port move into the host, so 127.0.0.1:30002 gives 127.30.0.1:61002. Nodes on one machine
+        thus get different addresses, with ports above both Kubernetes' node ports and Linux's ephemeral ports.
+        """
+        thousands, rest = divmod(self.port, 1000)
+        try:
+            number = 1 if self.is_wildcard else int(ipaddress.ip_address(self.host))
+        except ValueError:  # The host is a name.
+            number = 1
+        host = ipaddress.IPv4Address("127.0.0.0") + (number + (thousands << 16)) % (1 << 24)
+        # An `--http-addr` at all addresses would itself occupy its port.
+        return Address(str(host), (62000 if thousands == 61 else 61000) + rest)
+
     def __str__(self) -> str:
         return f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}"
 

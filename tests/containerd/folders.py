@@ -8,6 +8,9 @@ from pathlib import Path
 from app.settings import Settings, load_settings
 from tests.support.commands import completed
 
+MIRROR_URL = "https://127.5.0.1:61000"
+"""The mirror listener of a node with the default `--http-addr`."""
+
 Tree = dict[str, tuple[int, bytes | str | None]]
 CRI_PLUGIN, IMAGES_PLUGIN = "io.containerd.grpc.v1.cri", "io.containerd.cri.v1.images"
 
@@ -44,7 +47,7 @@ def settings_for(folder: Path, *hosts: str, config: Path = Path("/nonexistent"),
 
 
 def mirrored(folder: Path) -> set[str]:
-    return {path.parent.name for path in folder.glob("*/hosts.toml") if "127.0.0.1:5000" in path.read_text()}
+    return {path.parent.name for path in folder.glob("*/hosts.toml") if MIRROR_URL in path.read_text()}
 
 
 def two_folders(tmp_path: Path, *names: str) -> Settings:

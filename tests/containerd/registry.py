@@ -5,10 +5,12 @@ Tests use it in place of peerd, of a cache and of the registry itself.
 
 import ssl
 from collections.abc import Iterator
-from contextlib import closing, contextmanager
+from contextlib import AbstractContextManager, closing, contextmanager
 from dataclasses import dataclass, field
+from pathlib import Path
 from urllib.parse import parse_qs, urlsplit
 
+from app.containerd.mirrors.certificate import MirrorCertificate, key_file, new_key
 from app.content.digest import Digest
 from tests.support.http_server import Handler, Server
 from tests.support.oci import OciImage
@@ -80,12 +82,21 @@ def tiny_registry(
     address: str = "127.0.0.1",
     tls: ssl.SSLContext | None = None,
     root: str = "/v2/",
+    port: int = 0,
 ) -> Iterator[TinyRegistry]:
     """Run a registry within this block.
 
     Each request appends the registry's URL to `order`. Repositories are below `root`.
     """
     registry = TinyRegistry(image, [] if order is None else order, root)
-    with closing(Server((address, 0), _Handler, registry, tls)) as server:
+    with closing(Server((address, port), _Handler, registry, tls)) as server:
         registry.port, registry.url = server.server_port, server.url
         yield registry
+
+
+def tiny_peerd(
+    hosts_dir: Path, image: OciImage | None, order: list[str] | None = None
+) -> AbstractContextManager[TinyRegistry]:
+    """Run a registry in the place of peerd's mirror listener, with its key in `hosts_dir`."""
+    key_file(hosts_dir, "127.0.0.1").write_text(new_key("127.0.0.1"))
+    return tiny_registry(image, order, tls=MirrorCertificate(hosts_dir, "127.0.0.1").context())

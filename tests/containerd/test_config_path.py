@@ -8,7 +8,7 @@ import ipaddress
 import shutil
 import ssl
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack, closing, contextmanager
+from contextlib import AbstractContextManager, ExitStack, closing, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -19,6 +19,7 @@ from cryptography.hazmat.primitives.serialization import Encoding
 
 from app.cli import main
 from app.cli.authority import issue, new_authority
+from app.containerd.mirrors.certificate import MirrorCertificate
 from tests.containerd.daemon import Containerd
 from tests.containerd.kubelet import pull_image
 from tests.containerd.network import Host, network
@@ -60,11 +61,17 @@ class Machine:
 
     @contextmanager
     def serving(
-        self, image: OciImage | None, address: str, tls: ssl.SSLContext | None = None
+        self, image: OciImage | None, address: str, tls: ssl.SSLContext, port: int = 0
     ) -> Iterator[TinyRegistry]:
         """A registry on this host within this block."""
         with ExitStack() as stack:
-            yield self.host.inside(lambda: stack.enter_context(tiny_registry(image, address=address, tls=tls)))
+            yield self.host.inside(
+                lambda: stack.enter_context(tiny_registry(image, address=address, tls=tls, port=port))
+            )
+
+    def serving_as_peerd(self) -> AbstractContextManager[TinyRegistry]:
+        """An empty registry at peerd's mirror listener, with the key that `peerd hosts install` has created."""
+        return self.serving(None, "127.5.0.1", MirrorCertificate(self.first, "127.5.0.1").context(), 61000)
 
 
 @pytest.fixture(scope="module")
@@ -111,9 +118,9 @@ def test_certificates_in_later_folder_are_used(
     add_registry_folder(machine.second, machine, private_registry, hosts_toml)
     machine.pull(private_registry)
     name = "_default" if mirrored == "_default" else f"{machine.host.address}:{private_registry.port}"
-    with machine.serving(None, "127.0.0.1") as peerd:
-        installed = machine.peerd("hosts", "install", "--hosts", name, "--http-addr", f"127.0.0.1:{peerd.port}")
-        assert installed.exit_code == 0, installed.output
+    installed = machine.peerd("hosts", "install", "--hosts", name)
+    assert installed.exit_code == 0, installed.output
+    with machine.serving_as_peerd() as peerd:
         machine.pull(private_registry)
     assert peerd.asked
     assert machine.peerd("hosts", "restore").exit_code == 0
@@ -134,9 +141,8 @@ def test_containerd_2_uses_mirror_with_two_folders(machine: Machine, private_reg
     add_registry_folder(machine.second, machine, private_registry, "")
     with pytest.raises(grpc.RpcError, match="certificate signed by unknown authority"):
         machine.pull(private_registry)
-    with machine.serving(None, "127.0.0.1") as peerd:
-        name = f"{machine.host.address}:{private_registry.port}"
-        machine.peerd("hosts", "install", "--hosts", name, "--http-addr", f"127.0.0.1:{peerd.port}")
+    machine.peerd("hosts", "install", "--hosts", f"{machine.host.address}:{private_registry.port}")
+    with machine.serving_as_peerd() as peerd:
         machine.pull(private_registry)
     assert peerd.asked
     assert machine.peerd("hosts", "restore").exit_code == 0

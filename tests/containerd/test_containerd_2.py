@@ -13,6 +13,7 @@ from app.cli import main
 from app.containerd.config import read_config
 from tests.containerd.daemon import Containerd
 from tests.containerd.fleet import CREDENTIALS, REGISTRY_NAME, Fleet, Machine, running_fleet
+from tests.containerd.folders import write_files
 from tests.containerd.kubelet import pull_image
 from tests.containerd.releases import containerd_2
 from tests.support.oci import OciImage, build_image
@@ -167,6 +168,8 @@ def test_pull_from_peer_with_each_configuration(
     containerd.stop()
     containerd.configure('[debug]\nlevel = "debug"\n' + with_folders(configuration.text), version=configuration.version)
     containerd.start()
+    # With a new key, the test would have to wait until the node has noticed the new `config_path`.
+    write_files(tmp_path / "first", {key.name: key.read_text() for key in machine.mirrors.glob(".peerd-*.key")})
     options = {
         "HOSTS": REGISTRY_NAME,
         "REGISTRY": f"{REGISTRY_NAME}={fleet.registry.url}",

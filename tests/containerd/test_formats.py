@@ -97,6 +97,14 @@ def test_list_of_a_running_node(tmp_path: Path) -> None:
         assert managed_list.registries(tmp_path) == REGISTRIES
 
 
+def test_files_of_the_certificate(tmp_path: Path) -> None:
+    HostsDir(tmp_path).install(REGISTRIES[0], "https://127.5.0.1:61000")
+    assert {path.name for path in tmp_path.iterdir() if path.is_file()} == {
+        "peerd-127.5.0.1.pem",
+        ".peerd-127.5.0.1.key",
+    }
+
+
 def test_every_record_is_pinned() -> None:
     assert [record.name for record in formats.Before] == ["FILE", "NO_FILE", "NO_FOLDER"]
 

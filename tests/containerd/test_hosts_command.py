@@ -29,7 +29,7 @@ def test_install_show_restore(tmp_path: Path) -> None:
     listed = peerd("show", "--hosts-dir", tmp_path)
     assert listed.exit_code == 0
     assert f"{tmp_path}/docker.io/hosts.toml: peerd is the first host\n" in listed.output
-    assert 'server = "https://registry-1.docker.io"\n\n[host."http://127.0.0.1:30000"]\n' in listed.output
+    assert 'server = "https://registry-1.docker.io"\n\n[host."https://127.30.0.1:61000"]\n' in listed.output
     second_install = peerd("install", "--hosts", "docker.io", "--hosts-dir", tmp_path, "--http-addr", "127.0.0.1:30000")
     assert second_install.output == f"docker.io: unchanged ({tmp_path})\n"
     first_restore = peerd("restore", "--hosts", "docker.io", "--hosts-dir", tmp_path)

@@ -2,7 +2,6 @@
 
 import tomllib
 from collections.abc import Callable
-from dataclasses import replace
 
 import pytest
 import tomlkit
@@ -21,11 +20,11 @@ from app.containerd.mirrors.hosts_toml import (
 )
 from tests.containerd.hosts_texts import hosts_texts
 
-URL = "http://127.0.0.1:5000"
+URL = "https://127.5.0.1:61000"
 AGAIN = f"{URL}/v2"
 MIRRORS = st.builds(
     Mirror,
-    st.sampled_from([URL, "http://localhost:30000", "http://10.1.2.3:1"]),
+    st.sampled_from([URL, "https://127.30.0.1:61000"]),
     st.sampled_from([None, "https://ghcr.io", "https://registry-1.docker.io"]),
     st.lists(st.sampled_from(["ca.crt", 'we"ird.crt', "../_default/b.crt"]), max_size=2),
     st.lists(st.tuples(st.just("a.cert"), st.sampled_from(["a.key", "a.cert"])), max_size=2),
@@ -44,20 +43,22 @@ def test_new_file() -> None:
         'capabilities = ["pull", "push"]\n'
         'server = "https://ghcr.io"\n'
         "\n"
-        '[host."http://127.0.0.1:5000"]\n'
+        '[host."https://127.5.0.1:61000"]\n'
         'capabilities = ["pull", "resolve"]\n'
         'dial_timeout = "15s"\n'
+        'ca = "../peerd-127.5.0.1.pem"\n'
         "\n"
-        '[host."http://127.0.0.1:5000".header]\n'
+        '[host."https://127.5.0.1:61000".header]\n'
         'Cache-Control = "max-stale=0"\n'
         "\n"
         '[host."https://ghcr.io"]\n'
         "\n"
-        '[host."http://127.0.0.1:5000/v2"]\n'
+        '[host."https://127.5.0.1:61000/v2"]\n'
         'capabilities = ["pull", "resolve"]\n'
         'dial_timeout = "15s"\n'
+        'ca = "../peerd-127.5.0.1.pem"\n'
         "\n"
-        '[host."http://127.0.0.1:5000/v2".header]\n'
+        '[host."https://127.5.0.1:61000/v2".header]\n'
         'Cache-Control = "max-stale"\n'
         "\n"
         "# peerd ends.\n"
@@ -85,38 +86,13 @@ def test_registry_is_asked_once_for_a_tag_so_that_failed_logins_are_not_repeated
     assert restricted["host"]["https://ghcr.io"] == {"capabilities": ["pull", "resolve"]}
 
 
-@pytest.mark.parametrize(
-    ("original", "mirror", "expected"),
-    [
-        pytest.param("", MIRROR, {}, id="none"),
-        pytest.param('ca = "a.crt"\nskip_verify = true\n', MIRROR, {"ca": ["a.crt"], "skip_verify": True}, id="server"),
-        pytest.param(
-            'ca = "a.crt"\n[host."https://ghcr.io"]\nCA = ["a.crt", "b.crt"]\nclient = [["c.cert", "c.key"]]\n',
-            MIRROR,
-            {"ca": ["a.crt", "b.crt"], "client": [["c.cert", "c.key"]]},
-            id="host",
-        ),
-        pytest.param("", Mirror(URL, None, ["folder.crt"]), {"ca": ["folder.crt"]}, id="folder of _default"),
-        pytest.param(f"{CACHE}{ALL_TLS}", MIRROR, {}, id="not those of a mirror only"),
-        pytest.param(f"{ALL_TLS}{CACHE}", MIRROR, {}, id="not those of the registry only"),
-        pytest.param(f"{CACHE}{ALL_TLS}", Mirror(URL, None), {}, id="not those of a mirror in _default"),
-        pytest.param(f'[host."https://ghcr.io:444"]\n{ALL_TLS}', MIRROR, {}, id="not those of another port"),
-        pytest.param(f'ca = ["a", "b"]\n{CACHE}ca = ["b", "c"]\n', MIRROR, {"ca": ["b"]}, id="those of both"),
-        pytest.param(f'ca = "a"\n{CACHE}skip_verify = true\n', MIRROR, {"ca": ["a"]}, id="unverified accepts any CA"),
-        pytest.param('[host."GHCR.io:443/v2"]\nca = "a"\n', MIRROR, {"ca": ["a"]}, id="another spelling"),
-        pytest.param("", Mirror(URL, None, registry="localhost:5001"), {"skip_verify": True}, id="loopback"),
-        pytest.param(CACHE, Mirror(URL, None, registry="localhost:5001"), {}, id="loopback with a mirror"),
-        pytest.param("", Mirror(URL, None, registry="localhost:80"), {}, id="loopback on port 80"),
-    ],
-)
-def test_token_server_is_asked_only_off_loopback_and_with_the_tls_settings_that_all_servers_have(
-    original: str, mirror: Mirror, expected: dict[str, object]
-) -> None:
-    for node, settings_of_node in (("http://10.1.2.3:1", expected), (URL, {})):
-        added = tomllib.loads(install(original, replace(mirror, url=node)))["host"]
-        for table in (added[node], added[f"{node}/v2"]):
-            assert {key: table[key] for key in ("ca", "client", "skip_verify") if key in table} == settings_of_node
-            assert "x-key" not in table["header"]
+@pytest.mark.parametrize("original", ["", ALL_TLS, f"{CACHE}{ALL_TLS}", f"{ALL_TLS}{CACHE}{ALL_TLS}"])
+def test_peerd_has_its_own_ca_and_no_setting_of_another_host(original: str) -> None:
+    added = tomllib.loads(install(original, MIRROR))["host"]
+    for table in (added[URL], added[AGAIN]):
+        assert set(table) == {"capabilities", "dial_timeout", "ca", "header"}
+        assert table["ca"] == "../peerd-127.5.0.1.pem"
+        assert "x-key" not in table["header"]
 
 
 NEVER, ALWAYS = {"Cache-Control": "max-stale=0"}, {"Cache-Control": "max-stale"}
@@ -286,9 +262,3 @@ def test_rebase_without_relative_paths() -> None:
 )
 def test_node_url(host: str, url: str) -> None:
     assert node_url(host, 5000) == url
-    assert hosts(install("", Mirror(url, None)))[0] == url
-
-
-def test_ipv6_url_is_refused() -> None:
-    with pytest.raises(HostsTomlRefused, match="IPv4"):
-        install("", Mirror(node_url("fd00::1", 5000), None))

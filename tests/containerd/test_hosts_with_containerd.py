@@ -6,11 +6,10 @@ from pathlib import Path
 import pytest
 
 from app.containerd.mirrors.hosts_dir import HostsDir
-from app.containerd.mirrors.hosts_toml import node_url
 from app.containerd.mirrors.lookup import RegistryName
 from tests.containerd.daemon import Containerd
 from tests.containerd.folders import write_files
-from tests.containerd.registry import tiny_registry
+from tests.containerd.registry import tiny_peerd, tiny_registry
 from tests.containerd.releases import with_each_release
 from tests.support.oci import build_image
 from tests.upstream.certificates import Authority
@@ -52,7 +51,7 @@ def test_pull_through_peerd(
     containerd: Containerd, tmp_path: Path, registry: str, image_name: str, installed_name: str
 ) -> None:
     image = build_image()
-    with tiny_registry(image) as peerd:
+    with tiny_peerd(tmp_path, image) as peerd:
         install(tmp_path, installed_name, peerd.url)
         pull(containerd, tmp_path, image_name)
     assert peerd.namespaces == {registry}
@@ -60,17 +59,6 @@ def test_pull_through_peerd(
     assert any(line.startswith("HEAD /v2/") and line.endswith("/manifests/v1") for line in peerd.asked)
     listed = containerd.ctr("content", "ls", "-q").stdout.split()
     assert set(listed) == {str(digest) for digest in image.digests}
-
-
-@pytest.mark.parametrize("address", ["127.0.0.1", "::1"])
-def test_node_on_either_loopback_address(containerd: Containerd, tmp_path: Path, address: str) -> None:
-    reachable = {info[4][0] for info in socket.getaddrinfo("localhost", None)} | {"127.0.0.1"}
-    if address not in reachable:
-        pytest.skip(f"localhost is not {address} on this machine, and containerd 1.6 cannot read IPv6 addresses")
-    with tiny_registry(build_image(), address=address) as peerd:
-        install(tmp_path, "example.local", node_url(address, peerd.port))
-        pull(containerd, tmp_path, "example.local/test/app:v1")
-    assert peerd.asked
 
 
 EXISTING = {
@@ -89,7 +77,7 @@ EXISTING = {
 def test_order_of_hosts(containerd: Containerd, tmp_path: Path, existing: str) -> None:
     order: list[str] = []
     with (
-        tiny_registry(None, order) as peerd,
+        tiny_peerd(tmp_path, None, order) as peerd,
         tiny_registry(None, order) as cache,
         tiny_registry(build_image(), order) as registry,
     ):
@@ -101,7 +89,7 @@ def test_order_of_hosts(containerd: Containerd, tmp_path: Path, existing: str) -
 
 @pytest.mark.parametrize(("folder", "text"), [("example.local", 'server = "{}"\n'), ("_default", '[host."{}"]\n')])
 def test_existing_host_is_used_after_peerd(containerd: Containerd, tmp_path: Path, folder: str, text: str) -> None:
-    with tiny_registry(None) as peerd, tiny_registry(build_image()) as proxy:
+    with tiny_peerd(tmp_path, None) as peerd, tiny_registry(build_image()) as proxy:
         write_files(tmp_path, {f"{folder}/hosts.toml": text.format(proxy.url)})
         install(tmp_path, "example.local", peerd.url)
         pull(containerd, tmp_path, "example.local/test/app:v1")
@@ -114,7 +102,7 @@ def test_pull_without_running_node_retries_layers_after_a_503(containerd: Contai
     with socket.socket() as reserved, tiny_registry(image) as registry:
         reserved.bind(("127.0.0.1", 0))
         registry.busy_for = set(image.layers)
-        install(tmp_path, "example.local", f"http://127.0.0.1:{reserved.getsockname()[1]}", registry.url)
+        install(tmp_path, "example.local", f"https://127.0.0.1:{reserved.getsockname()[1]}", registry.url)
         pull(containerd, tmp_path, "example.local/test/app:v1")
     assert {registry.asked.count(f"GET /v2/test/app/blobs/{layer}") for layer in image.layers} == {2}
 
@@ -130,7 +118,7 @@ def test_pull_without_running_node_retries_layers_after_a_503(containerd: Contai
 )
 def test_registry_with_path_is_used_after_peerd(containerd: Containerd, tmp_path: Path, path: str, root: str) -> None:
     """`peerd serve` finds the image with each of these URLs in `--registry`."""
-    with tiny_registry(None) as peerd, tiny_registry(build_image(), root=root) as registry:
+    with tiny_peerd(tmp_path, None) as peerd, tiny_registry(build_image(), root=root) as registry:
         install(tmp_path, "docker.io", peerd.url, f"{registry.url}{path}")
         pull(containerd, tmp_path, "docker.io/library/app:v1")
     assert peerd.asked
@@ -141,14 +129,24 @@ def test_registry_with_path_and_private_ca(containerd: Containerd, tmp_path: Pat
     authority = Authority(tmp_path / "authority")
     context = authority.server("127.0.0.1")
     write_files(tmp_path, {"docker.io/ca.crt": authority.ca.read_bytes()})
-    with tiny_registry(None) as peerd, tiny_registry(build_image(), root="/v2/hub/", tls=context) as registry:
+    with tiny_peerd(tmp_path, None) as peerd, tiny_registry(build_image(), root="/v2/hub/", tls=context) as registry:
         install(tmp_path, "docker.io", peerd.url, f"{registry.url}/hub")
         pull(containerd, tmp_path, "docker.io/library/app:v1")
     assert f"GET /v2/hub/library/app/manifests/{registry.image.target}" in registry.asked
 
 
+def test_ca_is_found_from_a_registry_folder_that_is_a_link(containerd: Containerd, tmp_path: Path) -> None:
+    hosts_dir = tmp_path / "hosts"
+    write_files(tmp_path, {"hosts/": "", "elsewhere/example/": ""})
+    (hosts_dir / "example.local").symlink_to(tmp_path / "elsewhere" / "example")
+    with tiny_peerd(hosts_dir, build_image()) as peerd:
+        install(hosts_dir, "example.local", peerd.url)
+        pull(containerd, hosts_dir, "example.local/test/app:v1")
+    assert peerd.asked
+
+
 def test_pull_after_restore(containerd: Containerd, tmp_path: Path) -> None:
-    with tiny_registry(build_image()) as peerd, tiny_registry(build_image()) as registry:
+    with tiny_peerd(tmp_path, build_image()) as peerd, tiny_registry(build_image()) as registry:
         write_files(tmp_path, {"example.local/hosts.toml": f'[host."{registry.url}"]\n'})
         install(tmp_path, "example.local", peerd.url)
         HostsDir(tmp_path).restore(RegistryName("example.local"))

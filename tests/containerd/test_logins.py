@@ -225,9 +225,10 @@ def test_installed_file_reaches_a_token_server_with_an_own_ca_and_limits_failed_
             logins = [one for one in origin.asked_for("/token")[before:] if one.authorization or one.body]
             return pulled.returncode == 0, len(logins)
 
-        options = "--registry", f"{name}={origin.url}", "--upstream-ca", str(authority.ca)
-        with running_alone(tmp_path, *options) as node:
-            installed = install(original, Mirror(f"http://{node.netloc}", origin.url, registry=name))
+        file.write_text(original)
+        options = "--registry", f"{name}={origin.url}", "--hosts", name, "--hosts-dir", str(tmp_path / "hosts")
+        with running_alone(tmp_path, *options):
+            installed = file.read_text()
             running_containerd.remove_images()
             assert pull(installed, USERS["pod"])[0]
             assert registry.asked("team/app", "containerd/") == []

@@ -11,7 +11,7 @@ from app.containerd.config import ContainerdVersion
 from app.containerd.mirrors.hosts_dir import Outcome
 from app.containerd.mirrors.install import MirrorResult, install_mirrors, manage_mirrors, restore_mirrors
 from app.doctor.mirroring import observe_mirrors
-from tests.containerd.folders import mirrored, settings_for, two_folders, write_files
+from tests.containerd.folders import MIRROR_URL, mirrored, settings_for, two_folders, write_files
 
 ADMINISTRATORS = '# my own\nserver = "https://quay.example"\n'
 
@@ -26,7 +26,7 @@ def folder(tmp_path: Path) -> Path:
 
 @pytest.mark.parametrize("name", ["docker.io", "quay.io"])
 def test_files_have_header_with_registry_name(name: str, folder: Path) -> None:
-    host = tomllib.loads((folder / name / "hosts.toml").read_text())["host"]["http://127.0.0.1:5000"]
+    host = tomllib.loads((folder / name / "hosts.toml").read_text())["host"][MIRROR_URL]
     assert host["header"]["OCI-Namespace"] == name
 
 

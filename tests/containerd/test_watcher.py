@@ -13,7 +13,7 @@ import pytest
 from app.containerd.mirrors import install
 from app.containerd.mirrors.hosts_dir import Outcome
 from app.containerd.mirrors.install import MirrorResult, install_mirrors, restore_mirrors
-from app.containerd.mirrors.watcher import MirrorWatcher, watched_mirrors
+from app.containerd.mirrors.watcher import MirrorWatcher, NodeMirrors
 from tests.containerd.folders import mirrored, settings_for, snapshot, two_folders, write_files
 from tests.support.waiting import until
 
@@ -119,7 +119,7 @@ def test_mirror_of_another_node_is_kept(watcher: MirrorWatcher, folder: Path) ->
     other = settings_for(folder, "docker.io", http_addr="127.0.0.1:6000")
     install_mirrors(other)
     assert check_until_done(watcher) == []
-    assert "127.0.0.1:6000" in (folder / "docker.io" / "hosts.toml").read_text()
+    assert "https://127.6.0.1:61000" in (folder / "docker.io" / "hosts.toml").read_text()
 
 
 def test_latest_node_takes_over(watcher: MirrorWatcher, folder: Path) -> None:
@@ -159,7 +159,7 @@ def test_restore_also_applies_to_earlier_node(watcher: MirrorWatcher, folder: Pa
 
 def test_close_leaves_only_mirror_files(watcher: MirrorWatcher, folder: Path) -> None:
     watcher.close()
-    assert {path.name for path in folder.iterdir()} == set(BOTH)
+    assert {path.name for path in folder.iterdir()} == {*BOTH, "peerd-127.5.0.1.pem", ".peerd-127.5.0.1.key"}
 
 
 def test_new_certificate_in_later_folder_is_used(tmp_path: Path) -> None:
@@ -194,7 +194,7 @@ def test_certificates_are_kept_with_unreadable_configuration(tmp_path: Path, tex
 
 async def test_rewritten_file_is_logged(folder: Path, caplog: pytest.LogCaptureFixture) -> None:
 
-    async with watched_mirrors(settings_for(folder, "docker.io"), asyncio.to_thread):
+    async with NodeMirrors(settings_for(folder, "docker.io")).watched(asyncio.to_thread):
         start_k3s(folder)
         await until(lambda: "another program changed the hosts.toml of docker.io" in caplog.text)
     assert mirrored(folder) == {"docker.io"}
@@ -203,7 +203,8 @@ async def test_rewritten_file_is_logged(folder: Path, caplog: pytest.LogCaptureF
 async def test_version_is_requested_once_and_in_thread(folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     threads = []
     monkeypatch.setattr(install, "release_at", lambda _socket: threads.append(threading.current_thread()))
-    async with watched_mirrors(settings_for(folder, *BOTH), asyncio.to_thread):
+    mirrors = await asyncio.to_thread(NodeMirrors, settings_for(folder, *BOTH))
+    async with mirrors.watched(asyncio.to_thread):
         assert mirrored(folder) == set(BOTH)
     assert len(threads) == 1
     assert threading.current_thread() not in threads
@@ -211,5 +212,26 @@ async def test_version_is_requested_once_and_in_thread(folder: Path, monkeypatch
 
 async def test_nothing_changes_without_hosts_option(folder: Path) -> None:
     install_mirrors(settings_for(folder, *BOTH))
-    async with watched_mirrors(settings_for(folder), asyncio.to_thread):
+    async with NodeMirrors(settings_for(folder)).watched(asyncio.to_thread):
         assert mirrored(folder) == set(BOTH)
+
+
+@pytest.mark.parametrize("hosts", [BOTH, ()], ids=["--hosts", "files from peerd hosts"])
+async def test_deleted_ca_is_written_again(folder: Path, hosts: tuple[str, ...]) -> None:
+    install_mirrors(settings_for(folder, *BOTH))
+    ca = folder / "peerd-127.5.0.1.pem"
+    before = ca.read_text()
+    async with NodeMirrors(settings_for(folder, *hosts)).watched(asyncio.to_thread):
+        for _ in range(2):
+            ca.unlink()
+            await until(ca.exists)
+    assert ca.read_text() == before
+
+
+async def test_key_is_read_from_the_new_config_path(tmp_path: Path) -> None:
+    options = two_folders(tmp_path).model_copy(update={"hosts_dir": None})
+    mirrors = NodeMirrors(options)
+    async with mirrors.watched(asyncio.to_thread):
+        assert mirrors.certificate.folder == tmp_path / "first"
+        options.containerd_config.write_text(options.containerd_config.read_text().replace("/first:", "/third:"))
+        await until(lambda: mirrors.certificate.folder == tmp_path / "third")

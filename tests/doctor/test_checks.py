@@ -23,10 +23,11 @@ from app.settings import load_settings
 NOW = dt.datetime(2026, 3, 1, 12, 0, tzinfo=dt.UTC)
 CERTS_D = Path("/etc/containerd/certs.d")
 URL = "http://127.0.0.1:30000"
+MIRROR_URL = "https://127.30.0.1:61000"
 SOCKET = Path("/run/containerd/containerd.sock")
 CONFIG = ConfigFacts(Path("/etc/containerd/config.toml"), ContainerdConfig(2, (CERTS_D,)), CERTS_D)
-MIRROR = MirrorFileFacts("ghcr.io", CERTS_D / "ghcr.io/hosts.toml", (URL, "https://ghcr.io"))
-MIRRORING = MirroringFacts(ContainerdFacts(SOCKET, "1.7.12"), CONFIG, (MIRROR,), URL)
+MIRROR = MirrorFileFacts("ghcr.io", CERTS_D / "ghcr.io/hosts.toml", (MIRROR_URL, "https://ghcr.io"))
+MIRRORING = MirroringFacts(ContainerdFacts(SOCKET, "1.7.12"), CONFIG, (MIRROR,), MIRROR_URL)
 LISTENERS = (
     ListenerFacts("node-a", True, "peer", "10.0.0.1:5001"),
     ListenerFacts("node-a", True, "gossip", "10.0.0.1:5002"),
@@ -35,7 +36,9 @@ LISTENERS = (
 )
 CERTIFICATE = ok("certificate", "/etc/peerd/node-a.crt for node-a.peerd, until 2026-12-26")
 TLS = {"tls_ca": Path("ca.crt"), "tls_cert": Path("/etc/peerd/node-a.crt"), "tls_key": Path("node-a.key")}
-SETTINGS = load_settings({"node_name": "node-a", "advertise_host": "127.0.0.1", "cache_min_free": "0"}, {})
+SETTINGS = load_settings(
+    {"node_name": "node-a", "http_addr": "127.0.0.1:30000", "advertise_host": "127.0.0.1", "cache_min_free": "0"}, {}
+)
 CACHE = Cache(
     used_bytes=4 << 30,
     quota_bytes=10 << 30,
@@ -82,7 +85,6 @@ def report(**faults: Any) -> list[str]:
             check_certificate=Mock(return_value=CERTIFICATE),
             ctypes=Mock(**{"CDLL.return_value.adjtimex.return_value": given("adjtimex", 0)}),
             shutil=Mock(wraps=shutil, which=Mock(return_value=given("igzip", "/usr/bin/igzip"))),
-            mirror_url=Mock(return_value=URL),
             check_overlaybd=Mock(return_value=None),
             observe_mirroring=Mock(return_value=replace(MIRRORING, **faults)),
         ),
@@ -172,11 +174,11 @@ FAULTS: dict[str, dict[str, object]] = {
     "no mirror file": {"mirrors": (replace(MIRROR, hosts=None),)},
     "no mirror file, and a folder that is not mounted": {"mirrors": (replace(MIRROR, hosts=None, is_writable=False),)},
     "a mirror file without peerd": {"mirrors": (replace(MIRROR, hosts=("https://cache",)),)},
-    "peerd is not the first host": {"mirrors": (replace(MIRROR, hosts=("https://cache", URL)),)},
+    "peerd is not the first host": {"mirrors": (replace(MIRROR, hosts=("https://cache", MIRROR_URL)),)},
     "an entry hides a later folder": {"mirrors": (replace(MIRROR, hidden=("/etc/docker/certs.d/ghcr.io/ca.crt",)),)},
     "a mirror file that is not TOML": {"mirrors": (replace(MIRROR, hosts=None, error="hosts.toml is not TOML"),)},
     "nothing listens at the mirror's URL": {"endpoint": NodeUnreachable("Connection refused")},
-    "another program listens at the mirror's URL": {"endpoint": NotPeerd(URL, "it answers like a registry")},
+    "another program listens at the mirror's URL": {"endpoint": NotPeerd(MIRROR_URL, "it answers like a registry")},
     "the node is down, and the cache's folder is not writable": {
         "node": NodeUnreachable(f"nothing listens at {URL}: start a node")
     },

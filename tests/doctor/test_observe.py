@@ -17,6 +17,7 @@ from click.testing import CliRunner
 from app.api.models import Cache
 from app.cli import main
 from app.containerd.config import ContainerdVersion, release_at
+from app.containerd.mirrors.certificate import key_file, new_key
 from app.doctor.checks import (
     check_endpoint,
 )
@@ -26,7 +27,7 @@ from app.doctor.mirroring import check_containerd, observe_config, observe_conta
 from app.settings import Settings, load_settings
 from tests.containerd.daemon import Containerd
 from tests.containerd.folders import two_folders, write_files
-from tests.containerd.registry import tiny_registry
+from tests.containerd.registry import tiny_peerd, tiny_registry
 from tests.containerd.releases import containerd_1, containerd_2
 from tests.support.program import UNPRIVILEGED
 
@@ -101,11 +102,19 @@ def test_mirror_folder_is_read_from_the_configuration(tmp_path: Path) -> None:
     assert facts.config.config_path == (facts.mirror_folder,) == (tmp_path / "d",)
 
 
-def test_other_program_and_closed_port_are_distinguished() -> None:
-    with tiny_registry(None) as registry:
+def test_other_program_closed_port_and_unusable_ca_are_distinguished(tmp_path: Path) -> None:
+    ca, other_ca = tmp_path / "ca.pem", tmp_path / "other.pem"
+    other_ca.write_text(new_key("127.0.0.1"))
+    with tiny_peerd(tmp_path, None) as registry, tiny_registry(None) as plain:
         url = registry.url
-        assert check_endpoint(url).seen.startswith(f"{url} is not peerd: it answers 404 Not Found")
-    assert "does not respond (Connection refused)" in check_endpoint(url).seen
+        assert check_endpoint(url, ca).seen.startswith(f"{ca} is unusable (No such file or directory)")
+        ca.touch()
+        assert check_endpoint(url, ca).seen.startswith(f"{ca} is unusable")
+        ca.write_text(key_file(tmp_path, "127.0.0.1").read_text())
+        assert check_endpoint(url, ca).seen.startswith(f"{url} is not peerd: it answers 404 Not Found")
+        for other in (url, plain.url.replace("http:", "https:")):
+            assert check_endpoint(other, other_ca).seen.startswith(f"{other} does not present the certificate")
+    assert "does not respond (Connection refused)" in check_endpoint(url, ca).seen
 
 
 def test_disk_space_is_read_without_a_cache_folder(tmp_path: Path) -> None:
@@ -178,11 +187,11 @@ def test_invalid_default_file_is_reported(tmp_path: Path) -> None:
 
 def test_settings_hidden_by_an_earlier_folder_are_reported(tmp_path: Path) -> None:
     first, second, config = tmp_path / "first", tmp_path / "second", two_folders(tmp_path).containerd_config
-    write_files(first, {"ghcr.io/hosts.toml": '[host."http://127.0.0.1:5000"]\n'})
+    write_files(first, {"ghcr.io/hosts.toml": '[host."https://127.0.0.1:61001"]\n'})
     write_files(second, {"ghcr.io/ca.crt": "a certificate"})
     hidden = str(second / "ghcr.io" / "ca.crt")
     assert hidden in mirror_file_result(tmp_path, "--containerd-config", config)
-    (first / "ghcr.io" / "hosts.toml").write_text(f'ca = "{hidden}"\n[host."http://127.0.0.1:5000"]\n')
+    (first / "ghcr.io" / "hosts.toml").write_text(f'ca = "{hidden}"\n[host."https://127.0.0.1:61001"]\n')
     assert hidden not in mirror_file_result(tmp_path, "--containerd-config", config)
 
 

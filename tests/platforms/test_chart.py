@@ -74,13 +74,13 @@ def test_chart_installs_and_restores_mirrors(platform: Platform, monkeypatch: py
         before = node.run(configuration_files)
         node.run(partial(restrict_writes, prepare, platform))
         node.run(partial(peerd, "hosts", "install", **prepare_options))
-        assert "127.0.0.1" in node.run(mirror_file.read_text)
+        assert "https://127." in node.run(mirror_file.read_text)
         node.run(partial(peerd, *restore["command"][1:]))
         assert node.run(configuration_files) == before
     with machine({**files, **folders}) as node:
         node.run(partial(restrict_writes, serve, platform))
         node.run(partial(peerd, "hosts", "install", **options))
-        assert "127.0.0.1" in node.run(mirror_file.read_text)
+        assert "https://127." in node.run(mirror_file.read_text)
         folder = Path(options["PEERD_CONTAINERD_CONFIG"]).parent
         assert node.run(partial(os.access, folder, os.W_OK)) is (platform.files in ("k3s", "rke2"))
 
@@ -94,7 +94,7 @@ def test_chart_installs_mirrors_behind_symlink(monkeypatch: pytest.MonkeyPatch) 
         node.run(partial(restrict_writes, serve_of(rendered()), platform))
         run = node.run(partial(CliRunner().invoke, main, ["hosts", "install", "--hosts", "docker.io"]))
         assert run.exit_code == 0, run.output
-        assert "127.0.0.1" in node.run(Path("/etc/docker/certs.d/docker.io/hosts.toml").read_text)
+        assert "https://127." in node.run(Path("/etc/docker/certs.d/docker.io/hosts.toml").read_text)
 
 
 def test_pods_on_bottlerocket_work_without_containerds_configuration() -> None:

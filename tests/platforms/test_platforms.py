@@ -18,7 +18,7 @@ from app.doctor import mirroring
 from app.doctor.finding import Finding, Severity
 from app.doctor.mirroring import examine_mirroring
 from app.settings import load_settings
-from tests.containerd.folders import CRI_PLUGIN, IMAGES_PLUGIN, Tree, dump_config, snapshot, write_files
+from tests.containerd.folders import CRI_PLUGIN, IMAGES_PLUGIN, MIRROR_URL, Tree, dump_config, snapshot, write_files
 from tests.containerd.releases import containerd_1, containerd_2
 from tests.platforms.platforms import FOLDER, PLATFORMS, Platform
 from tests.support.machine import Machine, machine
@@ -69,7 +69,7 @@ def test_install_and_restore(platform: Platform, node: Machine) -> None:
     node.run(lambda: peerd("hosts", "install", "--hosts", "docker.io ghcr.io"))
     for registry in ("docker.io", "ghcr.io"):
         text = node.run(Path(platform.mirrors, registry, "hosts.toml").read_text)
-        assert next(iter(tomllib.loads(text)["host"])) == "http://127.0.0.1:5000"
+        assert next(iter(tomllib.loads(text)["host"])) == MIRROR_URL
     node.run(lambda: peerd("hosts", "restore"))
     assert node.run(configuration_files) == before
 
@@ -138,14 +138,14 @@ def test_mirrors_in_old_folder_are_removed(platform: Platform, node: Machine) ->
     node.run(other_node.close)
     node.run(lambda: install.manage_mirrors(load_settings({"hosts": "docker.io"}, {})))
     assert not node.run(old_folder.exists)
-    assert "127.0.0.1:5000" in node.run(Path(platform.mirrors, "docker.io/hosts.toml").read_text)
+    assert MIRROR_URL in node.run(Path(platform.mirrors, "docker.io/hosts.toml").read_text)
 
 
 @pytest.mark.parametrize("platform", [one for one in PLATFORMS if one.files == "gke"], indirect=True)
 def test_mirrors_behind_symlink_are_kept(platform: Platform, node: Machine) -> None:
     node.run(lambda: Path("/etc/containerd/certs.d").symlink_to("hosts.d"))
     node.run(lambda: install.manage_mirrors(load_settings({"hosts": "docker.io"}, {})))
-    assert "127.0.0.1:5000" in node.run(Path(platform.mirrors, "docker.io/hosts.toml").read_text)
+    assert MIRROR_URL in node.run(Path(platform.mirrors, "docker.io/hosts.toml").read_text)
 
 
 @pytest.mark.parametrize("platform", [one for one in PLATFORMS if one.files == "eks"], ids=name_of, indirect=True)

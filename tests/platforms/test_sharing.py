@@ -36,7 +36,9 @@ DOCUMENTED = {"aks", "containerd-2", "eks-containerd-2", "gke", "k3s", "kind", "
 class Kubelet:
     """A machine on which containerd runs with the platform's configuration files."""
 
-    def __init__(self, platform: Platform, host: Machine, files: dict[str, str], log: Path) -> None:
+    def __init__(self, platform: Platform, host: Machine, files: dict[str, str], log: Path, keys: Path) -> None:
+        self._mirrors = Path(platform.mirrors)
+        self._keys = keys
         self.name = platform.files
         self._machine = host
         self._files = files
@@ -76,6 +78,8 @@ class Kubelet:
     def pull(self, name: str, *credential: str) -> None:
         """Pull an image, and remove it from containerd."""
         assert self._process is not None
+        keys = self._machine.run(lambda: {key.name: key.read_text() for key in self._mirrors.glob(".peerd-*.key")})
+        write_files(self._keys, keys)
         pull_image(Path(f"/proc/{self._process.pid}/root{self.settings().containerd_socket}"), name, *credential)
         images = self._ctr("images", "ls", "-q").stdout.split()
         assert self._ctr("images", "rm", "--sync", *images).returncode == 0
@@ -110,19 +114,25 @@ def stores(new_folder: Callable[[], Path]) -> Iterator[dict[str, PublishedRegist
 
 
 @pytest.fixture(scope="module")
-def nodes(new_folder: Callable[[], Path], stores: dict[str, PublishedRegistry]) -> Iterator[list[Node]]:
+def keys(new_folder: Callable[[], Path]) -> Path:
+    """The nodes' `--hosts-dir`. They cannot see a kubelet's files, so it copies their keys here before each pull."""
+    return new_folder()
+
+
+@pytest.fixture(scope="module")
+def nodes(new_folder: Callable[[], Path], stores: dict[str, PublishedRegistry], keys: Path) -> Iterator[list[Node]]:
     options = [f"--registry={store.registry.netloc}={store.registry.url}" for store in stores.values()]
-    with running_nodes(new_folder(), 2, *options) as nodes:
+    with running_nodes(new_folder(), 2, *options, f"--hosts-dir={keys}") as nodes:
         yield nodes
 
 
 @pytest.fixture(scope="module", params=[one for one in PLATFORMS if one.files in DOCUMENTED], ids=lambda one: one.files)
-def kubelet(request: pytest.FixtureRequest, new_folder: Callable[[], Path]) -> Iterator[Kubelet]:
+def kubelet(request: pytest.FixtureRequest, new_folder: Callable[[], Path], keys: Path) -> Iterator[Kubelet]:
     platform: Platform = request.param
     root = FOLDER / platform.files
     files = {f"/{path.relative_to(root)}": path.read_text() for path in root.rglob("*") if path.is_file()}
     with machine(files) as host:
-        kubelet = Kubelet(platform, host, files, new_folder() / "containerd.log")
+        kubelet = Kubelet(platform, host, files, new_folder() / "containerd.log", keys)
         try:
             kubelet.start()
             yield kubelet

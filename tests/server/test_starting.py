@@ -3,6 +3,7 @@
 import asyncio
 import os
 import socket
+import ssl
 from contextlib import ExitStack, suppress
 from pathlib import Path
 
@@ -25,7 +26,7 @@ async def test_healthz_answers_at_once_and_other_requests_wait(starts: bool, tex
     with socket.create_server(("127.0.0.1", 0)) as bound:
         url = f"http://127.0.0.1:{bound.getsockname()[1]}"
         async with httpx.AsyncClient(base_url=url, timeout=30, trust_env=False) as client:
-            async with Listeners({"http": bound}, drain_seconds=30, falls_back=falls_back) as listeners:
+            async with Listeners({"http": bound}, 30, falls_back, ssl.create_default_context) as listeners:
                 pull = asyncio.create_task(client.get("/v2/"))
                 for _ in range(3):
                     assert (await client.get("/healthz")).text == "ok\n"
@@ -64,7 +65,7 @@ async def test_containerd_does_not_wait_for_a_long_start() -> None:
         url = f"http://127.0.0.1:{bound.getsockname()[1]}/v2/app/manifests/1"
         async with (
             httpx.AsyncClient(timeout=30, trust_env=False) as client,
-            Listeners({"http": bound}, drain_seconds=30, falls_back=falls_back) as listeners,
+            Listeners({"http": bound}, 30, falls_back, ssl.create_default_context) as listeners,
         ):
             without_fallback = asyncio.create_task(client.get(url))
             for _ in range(3):

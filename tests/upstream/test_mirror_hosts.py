@@ -225,9 +225,9 @@ async def test_no_token_server_is_named_until_a_too_trusting_file_is_rewritten(
 ) -> None:
     challenge = f'Bearer realm="{hosts.registry.url}/token"'
     hosts.scripts |= {"cache": always(response(404)), "registry": always(response(401, WWW_Authenticate=challenge))}
-    mirror = hosts_toml.Mirror("http://127.0.0.1:5000", hosts.registry.url, registry=NAME)
+    mirror = hosts_toml.Mirror(f"https://{NODE.mirror_listener}", hosts.registry.url, registry=NAME)
     current = hosts_toml.install(f'server = "{hosts.registry.url}"\n[host."{hosts.cache.url}"]\n{setting}\n', mirror)
-    earlier = current.replace('dial_timeout = "15s"', setting)  # In peerd's own table.
+    earlier = current.replace('ca = "../peerd-127.5.0.1.pem"', setting)  # In peerd's own table.
     registries = {NAME: hosts.registry.url} if is_located else {}
     config = UpstreamConfig(registries, registry_hosts=partial(registry_hosts, [tmp_path], node=NODE))
     for text, expected in ((earlier, None), ("[unreadable", None), (hosts_toml.install(earlier, mirror), challenge)):
@@ -246,7 +246,7 @@ async def test_no_token_server_is_named_until_a_too_trusting_file_is_rewritten(
 def test_installed_files_have_no_problems(tmp_path: Path, text: str, name: str, folder: str) -> None:
     (tmp_path / folder).mkdir()
     (tmp_path / folder / "hosts.toml").write_text(text)
-    HostsDir(tmp_path).install(RegistryName(folder), "http://127.0.0.1:5000")
+    HostsDir(tmp_path).install(RegistryName(folder), f"https://{NODE.mirror_listener}")
     assert not registry_hosts([tmp_path], name, NODE).problems
 
 

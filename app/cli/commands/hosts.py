@@ -50,6 +50,8 @@ def command() -> None:
 def install(*, settings: Settings) -> None:
     """Make peerd (at --http-addr) the first host of each registry in --hosts. Existing entries are left unchanged.
 
+    Also creates the certificate by which containerd recognizes peerd. `peerd serve` reads the key from --hosts-dir.
+
     Exits with 1 if a file could not be written; the other files are still written. If containerd is not configured to
     read the files, the command shows what to change.
     """

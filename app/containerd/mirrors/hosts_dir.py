@@ -1,6 +1,8 @@
 """containerd's folder of `hosts.toml` files: adds peerd to the files, and restores the originals.
 
     <hosts-dir>/                            the first folder of `config_path`
+        peerd-127.5.0.1.pem                 the CA of peerd's entries (`certificate`)
+        .peerd-127.5.0.1.key                its key
         ghcr.io/
             hosts.toml                      what containerd reads
             hosts.toml.before-peerd         the original file, renamed
@@ -20,6 +22,9 @@ own folder, containerd no longer reads the registry's settings from `_default` o
 Each change that containerd can see is one atomic rename or unlink, and the record is written before peerd is added to a
 file. After a crash at any point, containerd finds a complete file, and the next `install` or `restore` continues from
 there. If a file was edited after peerd was added, the edit is kept.
+
+containerd fails every pull if a `hosts.toml` names a CA that is missing or empty. So the CA is written before the first
+such file, and deleted after the last.
 """
 
 import contextlib
@@ -27,13 +32,16 @@ import errno
 import fcntl
 import os
 import shutil
+import time
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from enum import StrEnum
 from pathlib import Path
+from urllib.parse import urlsplit
 
-from app.containerd.formats import MADE_BY_PEERD, NEW_FILE, NEW_FOLDER, OLD_FOLDER, Before
+from app.containerd.formats import CA_FILE, KEY_FILE, MADE_BY_PEERD, NEW_FILE, NEW_FOLDER, OLD_FOLDER, Before
 from app.containerd.mirrors import hosts_toml, managed_list
+from app.containerd.mirrors.certificate import NoKey, ca_file, certificate_in, key_file, new_key
 from app.containerd.mirrors.hosts_toml import HostsTomlRefused, Mirror
 from app.containerd.mirrors.lookup import (
     DEFAULT,
@@ -51,6 +59,10 @@ from app.errors import PeerdError
 
 _FOLDER_MODE = 0o755
 _FILE_MODE = 0o644
+_KEY_MODE = 0o600
+
+_UNUSED_SECONDS = 1.0
+"""How long an unused CA stays. containerd may have read the `hosts.toml` that named it, and be about to read the CA."""
 
 
 class Outcome(StrEnum):
@@ -125,6 +137,8 @@ class HostsDir:
                     return Outcome.NOT_INSTALLED
                 name = None if registry.text == DEFAULT else registry.text
                 mirror = Mirror(mirror_url, server or registry.server, registry=name)
+                if (node := urlsplit(mirror_url)).scheme == "https":
+                    self._write_certificate(str(node.hostname))
                 outcome = self._install(registry, mirror)
                 # The link's folder may be read-only. `peerd doctor` reports a missing link.
                 with contextlib.suppress(OSError):
@@ -149,10 +163,32 @@ class HostsDir:
             outcome = self._restore(folder) if folder is not None else Outcome.NOT_INSTALLED
             if not self.installed_folders():
                 unlink_joined_paths(self.path)
-            if [entry.name for entry in self.path.iterdir()] == [MADE_BY_PEERD]:
-                (self.path / MADE_BY_PEERD).unlink()
-                self.path.rmdir()
+            self._remove_if_made_by_peerd()
             return outcome
+
+    def repair_certificate(self, host: str) -> bool:
+        """Replace a missing or damaged CA or key of the mirror listener at `host`, if a `hosts.toml` names that CA.
+
+        Returns whether a file was written. Raises HostsDirRefused.
+        """
+        with self._reporting("peerd's certificate"):
+            if not self._is_named(host):
+                return False
+            with self._locked():
+                return self._is_named(host) and self._write_certificate(host)
+
+    def remove_unused_certificates(self) -> None:
+        """Delete those of peerd's CAs that no `hosts.toml` names, and their keys. Raises HostsDirRefused."""
+        with self._reporting("peerd's certificate"):
+            if not self._unused_certificates():
+                return
+            with self._locked():
+                time.sleep(_UNUSED_SECONDS)
+                for host in self._unused_certificates():
+                    key_file(self.path, host).unlink(missing_ok=True)
+                    ca_file(self.path, host).unlink(missing_ok=True)
+                self._remove_leftovers(None)
+                self._remove_if_made_by_peerd()
 
     def files(self) -> list[MirrorFile]:
         """Return all `hosts.toml` files, with and without peerd, sorted by folder. Raises HostsDirRefused."""
@@ -185,6 +221,39 @@ class HostsDir:
     def folder(self, registry: RegistryName) -> Path | None:
         """Return the registry's own folder, as containerd would find it, or None if there is none."""
         return self._existing_folder(registry.folders)
+
+    def _write_certificate(self, host: str) -> bool:
+        """Write the key and the CA for `host`, unless they are intact. Returns whether a file was written."""
+        key = key_file(self.path, host)
+        ca = ca_file(self.path, host)
+        if (certificate := certificate_in(key)) is None:
+            _write(key, new_key(host), mode=_KEY_MODE)
+            if (certificate := certificate_in(key)) is None:
+                raise NoKey(f"OpenSSL cannot load the new key in {key}")
+        if ca.exists() and _lossy_text(ca) == certificate:
+            return False
+        _write(ca, certificate)
+        return True
+
+    def _is_named(self, host: str) -> bool:
+        """Return whether a `hosts.toml` names the CA for `host`, inside or outside of peerd's block."""
+        files = (folder / FILE for folder in self._folders())
+        return any(file.is_file() and CA_FILE.format(host=host) in _lossy_text(file) for file in files)
+
+    def _unused_certificates(self) -> list[str]:
+        """Return the hosts that have a CA or a key in the folder, although no `hosts.toml` names that CA."""
+        hosts = set()
+        for name in (CA_FILE, KEY_FILE):
+            prefix, suffix = name.split("{host}")
+            files = self.path.glob(name.format(host="127.*"))
+            hosts |= {file.name.removeprefix(prefix).removesuffix(suffix) for file in files}
+        return [host for host in hosts if not self._is_named(host)]
+
+    def _remove_if_made_by_peerd(self) -> None:
+        """Remove the folder if peerd has created it, and it has nothing else."""
+        if [entry.name for entry in self.path.iterdir()] == [MADE_BY_PEERD]:
+            (self.path / MADE_BY_PEERD).unlink()
+            self.path.rmdir()
 
     def _install(self, registry: RegistryName, mirror: Mirror) -> Outcome:
         folder = self.folder(registry)
@@ -275,8 +344,9 @@ class HostsDir:
 
     def _remove_leftovers(self, folder: Path | None) -> None:
         """Remove temporary files that a crash left behind. containerd never reads them."""
-        if folder is not None and (folder / NEW_FILE).exists():  # On a read-only disk, unlink(2) fails for any name.
-            (folder / NEW_FILE).unlink()
+        for parent in (self.path, folder):
+            if parent is not None and (parent / NEW_FILE).exists():  # On a read-only disk, unlink(2) always fails.
+                (parent / NEW_FILE).unlink()
         for name in (NEW_FOLDER, OLD_FOLDER):
             if (self.path / name).exists():
                 shutil.rmtree(self.path / name)
@@ -293,7 +363,7 @@ class HostsDir:
         """Turn errors within the block into HostsDirRefused, with the folder and `what` in the message."""
         try:
             yield
-        except HostsTomlRefused as error:
+        except (HostsTomlRefused, NoKey) as error:
             raise HostsDirRefused(f"{self.path}, {what}: {FILE} is left as it is: {error}") from error
         except UnicodeDecodeError as error:
             raise HostsDirRefused(
@@ -432,17 +502,18 @@ def _read(file: Path) -> str:
     return file.read_bytes().decode()
 
 
-def _write(file: Path, text: str, *, like: Path | None = None) -> None:
-    """Replace a file atomically, and sync it to disk. It gets the mode and owner of the file `like`, if given."""
+def _write(file: Path, text: str, *, like: Path | None = None, mode: int = _FILE_MODE) -> None:
+    """Replace a file atomically, and sync it to disk. It gets the mode and owner of the file `like`, or else `mode`."""
     temporary = file.with_name(NEW_FILE)
-    with temporary.open("wb") as opened:
+    temporary.unlink(missing_ok=True)  # Another user may have opened a leftover file.
+    with os.fdopen(os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode), "wb") as opened:
         opened.write(text.encode())
         if like is not None:
             status = like.stat()
             os.fchown(opened.fileno(), status.st_uid, status.st_gid)
             os.fchmod(opened.fileno(), status.st_mode & 0o7777)
         else:
-            os.fchmod(opened.fileno(), _FILE_MODE)
+            os.fchmod(opened.fileno(), mode)
         opened.flush()
         os.fsync(opened.fileno())
     temporary.rename(file)

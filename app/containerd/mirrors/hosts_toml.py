@@ -13,11 +13,12 @@ the end of the file lists the registry, and then peerd again, this time with sta
     capabilities = ["pull", "push"]     for tags, the copy of `server` below takes its place
     server = "https://ghcr.io"          only if the original has none
 
-    [host."http://127.0.0.1:5000"]
+    [host."https://127.5.0.1:61000"]
     capabilities = ["pull", "resolve"]
     dial_timeout = "15s"
+    ca = "../peerd-127.5.0.1.pem"
 
-    [host."http://127.0.0.1:5000".header]
+    [host."https://127.5.0.1:61000".header]
     OCI-Namespace = "ghcr.io"
     Cache-Control = "max-stale=0"
 
@@ -28,7 +29,7 @@ the end of the file lists the registry, and then peerd again, this time with sta
     # peerd begins: …
     [host."https://ghcr.io"]            with the settings of `server`
     …
-    [host."http://127.0.0.1:5000/v2"]   the same API under another name, with Cache-Control = "max-stale"
+    [host."https://127.5.0.1:61000/v2"] the same API under another name, with Cache-Control = "max-stale"
     …
     # peerd ends.
 
@@ -39,7 +40,7 @@ settings.
 
 import re
 import tomllib
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from copy import deepcopy
 from dataclasses import dataclass, field
 from functools import lru_cache, partial
@@ -49,9 +50,8 @@ from urllib.parse import urlsplit
 import tomlkit
 from tomlkit.exceptions import TOMLKitError
 
-from app.containerd.formats import BLOCK_BEGIN, BLOCK_END, NO_LINE_END
+from app.containerd.formats import BLOCK_BEGIN, BLOCK_END, CA_FILE, NO_LINE_END
 from app.errors import PeerdError
-from app.settings.values import Address
 
 DIAL_TIMEOUT = "15s"
 """How long containerd waits for a connection to peerd, or to the token server in a challenge from peerd.
@@ -74,9 +74,6 @@ _CACHE_SIZE = 4096
 
 _SERVER_KEYS = ("ca", "client", "skip_verify", "override_path", "dial_timeout", "header")
 """The keys outside of all tables that configure the connection to `server`."""
-
-_SKIP_VERIFY = "skip_verify", True
-
 
 # Some Windows editors start a file with this mark. containerd 1 skips it, but containerd 2 ignores such a file. So
 # peerd's files have none.
@@ -104,7 +101,7 @@ class Mirror:
     """What peerd adds to a file.
 
     Attributes:
-        url: URL of this node, e.g. `http://127.0.0.1:5000`.
+        url: URL of this node's mirror listener, e.g. `https://127.5.0.1:61000`.
         server: the URL of the registry itself, which is added if the file has no `server`. None adds no `server`.
         ca: files of certificate authorities. The new `hosts.toml` must list these and the `client` files, because
             containerd discovers certificates by itself only in a folder without a `hosts.toml`.
@@ -122,11 +119,10 @@ class Mirror:
 
 
 def node_url(host: str, port: int) -> str:
-    """Return the URL at which containerd reaches this node. `host` and `port` are those of `--http-addr`.
+    """Return the URL of `--http-addr`, with this `host` and `port`, for the configuration of a local client.
 
-    containerd 1.6 ignores a whole file if the name of a table contains `]`, even quoted or escaped (go-toml 1; tested).
-    So the hosts `::` and `::1` are written as `localhost`, and `install` rejects other IPv6 addresses. For these two
-    hosts, the node also listens at 127.0.0.1, because not every system resolves `localhost` to ::1.
+    The hosts `::` and `::1` are written as `localhost`, because containerd 1.6 ignores a whole `hosts.toml` if the name
+    of a table contains `]`. For these two hosts, the node also listens at 127.0.0.1.
     """
     match host:
         case "0.0.0.0":
@@ -142,8 +138,6 @@ def install(text: str, mirror: Mirror) -> str:
     If an administrator has added a host with the same URL, that host stays as it is, and nothing is added. Raises
     HostsTomlRefused.
     """
-    if "]" in mirror.url:
-        raise HostsTomlRefused(f"containerd 1.6 cannot read {mirror.url} as a host: use an IPv4 address, or [::1]")
     base = remove(text)
     settings = parse(base)
     if mirror.url in settings.get("host", {}):
@@ -294,9 +288,7 @@ def _additions(mirror: Mirror, settings: dict[str, Any]) -> tuple[dict[str, Any]
     other_root = _other_root(mirror, settings, keys)
     never = {"Cache-Control": "max-stale=0"}
     registry = _registry_host(mirror, keys)
-    servers = [(str(keys.get("server") or mirror.registry), keys), *settings.get("host", {}).items()]
-    logs_in_at_peerd = Address(urlsplit(mirror.url).hostname or "", 0).is_loopback
-    own = partial(_own_keys, mirror, [] if logs_in_at_peerd else shared_tls([*servers, *(registry or {}).items()]))
+    own = partial(_own_keys, mirror)
     if again not in settings.get("host", {}):
         if registry is not None:
             # A `server` with `v2` in its path is the same as its other root.
@@ -363,40 +355,12 @@ def _other_root(mirror: Mirror, settings: dict[str, Any], keys: dict[str, Any]) 
     return {server._replace(path=path).geturl(): {"capabilities": ["pull", "resolve"], "override_path": True, **tls}}
 
 
-def tls_of(table: object) -> list[tuple[str, Any]]:
-    """Return the TLS settings of a host table as (key, value) pairs: each `ca`, each `client`, and `skip_verify`."""
-    keys = lower_keys(table)
-    files = [(key, one) for key in ("ca", "client") for one in listed(keys.get(key, []))]
-    return [*files, _SKIP_VERIFY] if keys.get("skip_verify") is True else files
-
-
-def shared_tls(hosts: Iterable[tuple[str, object]]) -> list[tuple[str, Any]]:
-    """Return the TLS settings that all of `hosts` have in common. Each host is a pair of URL and TOML table.
-
-    Only these settings are safe in peerd's own host table. peerd may forward the login challenge of any of the hosts,
-    and containerd then sends the pull secret with the TLS settings of peerd's table. So one server's `skip_verify`
-    could expose the secret for another server.
-
-    If several tables name the same server, their settings are combined, because containerd tries each table. A server
-    with `skip_verify` counts as accepting any CA.
-    """
-    servers: dict[str, list[tuple[str, Any]]] = {}
-    for url, table in hosts:
-        servers.setdefault(re.sub(r"^https?://|(:443)?(/.*)?$", "", url.lower()), []).extend(tls_of(table))
-    named = [one for tls in servers.values() for one in tls]
-    return [
-        one
-        for position, one in enumerate(named)
-        if one not in named[:position]
-        and all(one in tls or (one[0] == "ca" and _SKIP_VERIFY in tls) for tls in servers.values())
-    ]
-
-
-def _own_keys(mirror: Mirror, tls: list[tuple[str, Any]], header: dict[str, str]) -> dict[str, Any]:
-    """Return the host table for this node, with the given TLS settings and headers."""
+def _own_keys(mirror: Mirror, header: dict[str, str]) -> dict[str, Any]:
+    """Return the host table for this node, with the given headers."""
     own: dict[str, Any] = {"capabilities": ["pull", "resolve"], "dial_timeout": DIAL_TIMEOUT}
-    for key, value in tls:
-        own[key] = value if key == "skip_verify" else [*own.get(key, ()), value]
+    if (node := urlsplit(mirror.url)).scheme == "https":
+        # The path is relative, so that it is valid wherever the folder is mounted.
+        own["ca"] = f"../{CA_FILE.format(host=node.hostname)}"
     if mirror.registry is not None:
         header = {"OCI-Namespace": mirror.registry, **header}
     return own | ({"header": header} if header else {})

@@ -9,7 +9,6 @@ from pathlib import Path
 from app.containerd.config import DEFAULT_MIRROR_FOLDERS, USUAL_MIRROR_FOLDER, ConfigUnreadable, config_at, release_at
 from app.containerd.mirrors import managed_list
 from app.containerd.mirrors.hosts_dir import HostsDir, HostsDirRefused, Outcome
-from app.containerd.mirrors.hosts_toml import node_url
 from app.containerd.mirrors.lookup import DEFAULT, RegistryName
 from app.settings import Settings
 from app.settings.values import MirroredRegistry
@@ -89,7 +88,7 @@ def mirrored_registries(settings: Settings, folder: HostsDir) -> tuple[MirroredR
 
 def mirror_url(settings: Settings) -> str:
     """Return the URL at which containerd reaches this node."""
-    return node_url(settings.http_addr.host, settings.http_addr.port)
+    return f"https://{settings.http_addr.mirror_listener}"
 
 
 def install_mirrors(
@@ -113,7 +112,8 @@ def install_mirrors(
         server = next((one.url for one in settings.registry if one.name == mirrored.name), plain)
         return folder.install(RegistryName(mirrored.name), url, server=server, only=only)
 
-    return [_result_of(one.name, partial(install, one)) for one in mirrored_registries(settings, folder)]
+    results = [_result_of(one.name, partial(install, one)) for one in mirrored_registries(settings, folder)]
+    return results + _remove_unused_certificates(folder)
 
 
 def manage_mirrors(settings: Settings, folder: HostsDir | None = None) -> list[MirrorResult]:
@@ -142,8 +142,10 @@ def restore_mirrors(settings: Settings, folder: HostsDir | None = None) -> list[
     folder = folder or mirror_folder(settings)
     if settings.hosts:
         names = [one.name for one in mirrored_registries(settings, folder)]
-        return [_result_of(name, partial(folder.restore, RegistryName(name))) for name in names]
-    return [_result_of(name, partial(folder.restore_folder, name)) for name in folder.installed_folders()]
+        results = [_result_of(name, partial(folder.restore, RegistryName(name))) for name in names]
+    else:
+        results = [_result_of(name, partial(folder.restore_folder, name)) for name in folder.installed_folders()]
+    return results + _remove_unused_certificates(folder)
 
 
 def _restore_if(folder: HostsDir, is_selected: Callable[[Path], bool]) -> list[MirrorResult]:
@@ -152,7 +154,17 @@ def _restore_if(folder: HostsDir, is_selected: Callable[[Path], bool]) -> list[M
         selected = [name for name in folder.installed_folders() if is_selected(folder.path / name)]
     except HostsDirRefused as error:
         return [MirrorResult("others", None, str(error))]
-    return [_result_of(name, partial(folder.restore_folder, name)) for name in selected]
+    results = [_result_of(name, partial(folder.restore_folder, name)) for name in selected]
+    return results + _remove_unused_certificates(folder)
+
+
+def _remove_unused_certificates(folder: HostsDir) -> list[MirrorResult]:
+    """Delete peerd's unused certificates in `folder`. Returns a result only for a failure."""
+    try:
+        folder.remove_unused_certificates()
+    except HostsDirRefused as error:
+        return [MirrorResult("others", None, str(error))]
+    return []
 
 
 def _has_host(folder: Path, url: str) -> bool:

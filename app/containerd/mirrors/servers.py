@@ -18,8 +18,9 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
 
+from app.containerd.formats import CA_FILE
 from app.containerd.mirrors import hosts_toml
-from app.containerd.mirrors.hosts_toml import HostsTomlRefused, listed, lower_keys, shared_tls, tls_of
+from app.containerd.mirrors.hosts_toml import HostsTomlRefused, listed, lower_keys
 from app.containerd.mirrors.lookup import FILE, RegistryName, certificates_in, entry_of
 from app.settings.registry_hosts import RegistryHost, RegistryHosts, RegistryTls
 from app.settings.values import Address, JoinTarget
@@ -27,6 +28,7 @@ from app.settings.values import Address, JoinTarget
 # These headers describe the connection or the body, so Go or peerd sets them for each request.
 _OWN_HEADERS = frozenset(("Host", "Accept-Encoding", "Connection", "Content-Length", "Transfer-Encoding"))
 _HEADER = re.compile(r"[\w!#$%&'*+.^`|~-]+: [ -~]*", re.ASCII)
+_SKIP_VERIFY = "skip_verify", True
 _NO_LOGINS = "private images that need a token are not shared"
 
 
@@ -63,7 +65,7 @@ def _trusts_too_much(text: str, registry: str, node: Address) -> bool:
     """Return whether a host table for this node has a `ca`, `client` or `skip_verify` that another server lacks.
 
     That is unsafe, because containerd could send the other server's pull secret with these TLS settings (see
-    `shared_tls`). Raises HostsTomlRefused or ValueError if the text is invalid.
+    `_shared_tls`). Raises HostsTomlRefused or ValueError if the text is invalid.
     """
     document = hosts_toml.parse(text)
     default = RegistryName(registry).server or registry
@@ -71,8 +73,38 @@ def _trusts_too_much(text: str, registry: str, node: Address) -> bool:
     tables = [*document.get("host", {}).items(), (server, document)]
     own = [table for url, table in tables if _is_node(_host(url, table), node)]
     others = [(url, table) for url, table in tables if not _is_node(_host(url, table), node)]
-    allowed = shared_tls([*others, (default, {})] if document in own else others)
-    return any(one not in allowed for table in own for one in tls_of(table))
+    allowed = _shared_tls([*others, (default, {})] if document in own else others)
+    allowed.append(("ca", f"../{CA_FILE.format(host=node.mirror_listener.host)}"))  # It is valid only for this node.
+    return any(one not in allowed for table in own for one in _tls_of(table))
+
+
+def _tls_of(table: object) -> list[tuple[str, Any]]:
+    """Return the TLS settings of a host table as (key, value) pairs: each `ca`, each `client`, and `skip_verify`."""
+    keys = lower_keys(table)
+    files = [(key, one) for key in ("ca", "client") for one in listed(keys.get(key, []))]
+    return [*files, _SKIP_VERIFY] if keys.get("skip_verify") is True else files
+
+
+def _shared_tls(hosts: Iterable[tuple[str, object]]) -> list[tuple[str, Any]]:
+    """Return the TLS settings that all of `hosts` have in common. Each host is a pair of URL and TOML table.
+
+    Only these settings are safe in peerd's own host table. peerd may forward the login challenge of any of the hosts,
+    and containerd then sends the pull secret with the TLS settings of peerd's table. So one server's `skip_verify`
+    could expose the secret for another server.
+
+    If several tables name the same server, their settings are combined, because containerd tries each table. A server
+    with `skip_verify` counts as accepting any CA.
+    """
+    servers: dict[str, list[tuple[str, Any]]] = {}
+    for url, table in hosts:
+        servers.setdefault(re.sub(r"^https?://|(:443)?(/.*)?$", "", url.lower()), []).extend(_tls_of(table))
+    named = [one for tls in servers.values() for one in tls]
+    return [
+        one
+        for position, one in enumerate(named)
+        if one not in named[:position]
+        and all(one in tls or (one[0] == "ca" and _SKIP_VERIFY in tls) for tls in servers.values())
+    ]
 
 
 def _hosts(text: str) -> Iterator[RegistryHost]:
@@ -117,7 +149,7 @@ def _is_node(host: RegistryHost, node: Address) -> bool:
     name = url.hostname or ""
     is_here = name == node.host or JoinTarget(name, node.port).at(node.port).is_loopback
     has_headers = "Oci-Namespace" in headers or "max-stale" in headers.get("Cache-Control", "")
-    return has_headers or (is_here and url.port == node.port)
+    return has_headers or (is_here and url.port == node.port) or url.netloc == str(node.mirror_listener)
 
 
 _Server = tuple[str, RegistryTls]

@@ -1,7 +1,7 @@
 """Watches the `hosts.toml` files of a running node, and adds peerd again if another program rewrites them.
 
 k3s and RKE2 delete and rewrite their files at each start, while pods continue to run. The rewritten file then counts as
-the original, which `peerd hosts restore` puts back.
+the original, which `peerd hosts restore` puts back. The certificate that the files name is repaired too.
 """
 
 import asyncio
@@ -15,7 +15,8 @@ from typing import Any
 from app.concurrency.tasks import Tasks
 from app.containerd.config import ConfigUnreadable, read_config, release_at
 from app.containerd.mirrors import hosts_toml
-from app.containerd.mirrors.hosts_dir import HostsDir, Outcome
+from app.containerd.mirrors.certificate import MirrorCertificate
+from app.containerd.mirrors.hosts_dir import HostsDir, HostsDirRefused, Outcome
 from app.containerd.mirrors.install import MirrorResult, install_mirrors, manage_mirrors, mirror_folder, mirror_url
 from app.containerd.mirrors.lookup import DEFAULT, RegistryName
 from app.containerd.mirrors.managed_list import ManagedList
@@ -33,28 +34,70 @@ _Disk = Callable[[Callable[[], Any]], Awaitable[Any]]
 _Stamps = frozenset[tuple[Path, int, int, int]]
 
 
-@asynccontextmanager
-async def watched_mirrors(settings: Settings, disk: _Disk) -> AsyncIterator[None]:
-    """Write the `hosts.toml` files for `--hosts`, and watch them for the duration of the block.
+class NodeMirrors:
+    """What a node has in containerd's folder: its certificate, and the `hosts.toml` files for `--hosts`.
 
-    `disk` calls a function in a thread. A node without `--hosts` leaves all files alone, because `peerd hosts` manages
-    them.
+    The constructor looks the folder up, and blocks. It writes nothing.
     """
-    if not settings.hosts:
-        yield
-        return
-    watcher = MirrorWatcher(settings)
-    for result in await disk(watcher.start):
+
+    def __init__(self, settings: Settings) -> None:
+        self._settings = settings
+        self._folder = mirror_folder(settings)
+        self.certificate = MirrorCertificate(self._folder.path, settings.http_addr.mirror_listener.host)
+
+    @asynccontextmanager
+    async def watched(self, disk: _Disk) -> AsyncIterator[None]:
+        """Write the `hosts.toml` files, and watch them and the certificate for the duration of the block.
+
+        `disk` calls a function in a thread. A node without `--hosts` leaves all `hosts.toml` files alone, because
+        `peerd hosts` manages them.
+        """
+        watcher = MirrorWatcher(self._settings)
+        try:
+            async with Tasks() as tasks:
+                if self._settings.hosts:
+                    _log_start(await disk(partial(watcher.start, self._folder)))
+                    tasks.keep_running(partial(_check, watcher, disk), name="keeping mirror files")
+                tasks.keep_running(partial(self._repair, disk), name="keeping the mirror's certificate")
+                yield
+        finally:
+            await disk(watcher.close)
+
+    async def _repair(self, disk: _Disk) -> None:
+        """Follow `config_path`, and replace the certificate's files whenever they are missing or damaged.
+
+        A lasting failure is logged once.
+        """
+        last_refusal = None
+        while True:
+            try:
+                if await disk(partial(self._folder.repair_certificate, self.certificate.host)):
+                    log.warning("peerd's certificate in %s was missing or damaged, and is replaced", self._folder.path)
+                last_refusal = None
+            except HostsDirRefused as error:
+                if str(error) != last_refusal:
+                    log.warning("containerd may be unable to verify this node: %s", error)
+                last_refusal = str(error)
+            await asyncio.sleep(_CHECK_SECONDS)
+            self._folder = await disk(partial(_current_folder, self._settings, self._folder))
+            self.certificate.folder = self._folder.path
+
+
+def _current_folder(settings: Settings, before: HostsDir) -> HostsDir:
+    """Return the folder to which peerd should write now. It stays `before` while `config.toml` is unreadable."""
+    try:
+        read_config(settings.containerd_config, release_at(settings.containerd_socket))
+    except ConfigUnreadable:
+        return before
+    return mirror_folder(settings)
+
+
+def _log_start(results: Iterable[MirrorResult]) -> None:
+    for result in results:
         if result.refusal is not None:
             log.warning("the hosts.toml of %s is left as it was: %s", result.name, result.refusal)
         elif result.outcome is not Outcome.UNCHANGED:
             log.info("the hosts.toml of %s: %s", result.name, result.outcome)
-    try:
-        async with Tasks() as tasks:
-            tasks.keep_running(partial(_check, watcher, disk), name="keeping mirror files")
-            yield
-    finally:
-        await disk(watcher.close)
 
 
 async def _check(watcher: "MirrorWatcher", disk: _Disk) -> None:
@@ -81,9 +124,12 @@ class MirrorWatcher:
         self._handled_stamps: _Stamps | None = None
         self._last_stamps: _Stamps | None = None
 
-    def start(self) -> list[MirrorResult]:
-        """Write the `hosts.toml` files and the list of managed registries, and return the result for each file."""
-        self._folder = mirror_folder(self._settings)
+    def start(self, folder: HostsDir | None = None) -> list[MirrorResult]:
+        """Write the `hosts.toml` files and the list of managed registries, and return the result for each file.
+
+        `folder` is the folder to write to; by default, it is looked up.
+        """
+        self._folder = folder or mirror_folder(self._settings)
         results = manage_mirrors(self._settings, self._folder)
         self._write_list(RegistryName(one.name) for one in self._settings.hosts)
         return results
@@ -104,7 +150,7 @@ class MirrorWatcher:
             self._last_stamps = stamps
             return []
         before = self._folder
-        self._folder = self._current_folder()
+        self._folder = _current_folder(self._settings, before)
         results = install_mirrors(self._settings, self._folder, only=self._should_repair)
         is_lost = self._managed.is_deleted or self._folder.path != before.path
         if is_lost and (remaining := self._managed.registries()):
@@ -119,15 +165,6 @@ class MirrorWatcher:
         self._managed = None
         if managed is not None:
             managed.close()
-
-    def _current_folder(self) -> HostsDir:
-        """Return the folder to which peerd should write now. It stays the same while `config.toml` is unreadable."""
-        settings = self._settings
-        try:
-            read_config(settings.containerd_config, release_at(settings.containerd_socket))
-        except ConfigUnreadable:
-            return self._folder
-        return mirror_folder(settings)
 
     def _write_list(self, registries: Iterable[RegistryName]) -> None:
         """Write the list of the registries whose `hosts.toml` files this node maintains.

@@ -236,7 +236,7 @@ def _mirror_refuses(one: Difference) -> bool:
 def _several_hosts(one: Difference) -> bool:
     """Each host has failed in another way. The node names one of these, and containerd another."""
     named = causes(one.with_peerd.error) - {"missing"}
-    is_of_node = "127.0.0.1" in one.with_peerd.error
+    is_of_node = "127.5.0.1" in one.with_peerd.error
     lacks_password = any(server.is_private for server in one.servers) and one.pull.password != "right"
     is_of_registry = named == {"denied"} and (
         lacks_password or _is_closed(one) or one.without.traffic.failed_logins > 0
@@ -274,7 +274,7 @@ def _remembered_token(one: Difference) -> bool:
 
 
 def _node_is_down(one: Difference) -> bool:
-    return one.aspect == "cause" and one.pull.peerd == "restarts" and "127.0.0.1" in one.with_peerd.error
+    return one.aspect == "cause" and one.pull.peerd == "restarts" and "127.5.0.1" in one.with_peerd.error
 
 
 def _error_of_file(one: Difference) -> bool:

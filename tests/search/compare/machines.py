@@ -159,7 +159,7 @@ class Machines:
         if entry := next((one for one in (source / name, source / "_default") if one.exists()), None):
             shutil.copytree(entry, in_use)
         if peerd == "restarts":  # Nothing listens at that port.
-            (in_use / "hosts.toml").write_text((in_use / "hosts.toml").read_text().replace(":5000", ":9"))
+            (in_use / "hosts.toml").write_text((in_use / "hosts.toml").read_text().replace(":61000", ":9"))
         first = sites[0].versions[0].manifest
         reference = {"tag": "app:v1", "digest": f"app@{first}", "wrong size": "wrong:v1"}[step.what]
         login = (USER, PASSWORDS[step.password]) if step.password else ()
@@ -256,6 +256,10 @@ def running_machines(folder: Path, situations: Sequence[Situation], peerd: Path 
             ]
         options = [*_OPTIONS, *(word for name in listed for word in ("--hosts", name))]
         nodes = stack.enter_context(running_hosted_nodes(folder, hosts, *options, own=own, program=peerd))
+        for name in MACHINES:
+            (folder / f"in-use-{name}").mkdir(exist_ok=True)
+            for ca in (folder / f"written-{name}").glob("peerd-*.pem"):
+                shutil.copy(ca, folder / f"in-use-{name}")
         yield Machines(folder, internet, hosts, containerds, nodes, stack.enter_context(running_clock(nodes["a"])))
 
 
