@@ -130,6 +130,13 @@ def test_ca_stays_while_a_file_without_peerds_comments_names_it(folder: Path) ->
     assert [path.name for path in folder.iterdir()] == ["ghcr.io"]
 
 
+def test_ca_stays_for_a_file_in_another_encoding(folder: Path) -> None:
+    file = folder / "ghcr.io" / "hosts.toml"
+    file.write_text(file.read_text(), encoding="utf-16")
+    restore_mirrors(settings_for(folder))
+    assert (folder / CA).exists()
+
+
 @pytest.mark.parametrize("damage", DAMAGES.values(), ids=DAMAGES.keys())
 def test_damaged_ca_is_written_again(folder: Path, damage: Callable[[Path], object]) -> None:
     before = snapshot(folder)

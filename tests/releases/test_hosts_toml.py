@@ -18,12 +18,10 @@ from tests.releases.nodes import THIS_TREE, install
 from tests.support.commands import output_of
 from tests.support.oci import build_image
 from tests.support.registry import PASSWORD, USER
-from tests.support.releases import RELEASES, Release
+from tests.support.releases import LAST_RELEASE, Release
 from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.system
-
-LAST_RELEASE = list(RELEASES.values())[-1]
 
 
 @contextmanager

@@ -241,7 +241,13 @@ class HostsDir:
         return any(file.is_file() and CA_FILE.format(host=host) in _lossy_text(file) for file in files)
 
     def _unused_certificates(self) -> list[str]:
-        """Return the hosts that have a CA or a key in the folder, although no `hosts.toml` names that CA."""
+        """Return the hosts that have a CA or a key in the folder, although no `hosts.toml` names that CA.
+
+        The result is empty while one of peerd's files is not UTF-8, because it may name a CA once it is corrected.
+        """
+        files = [folder / FILE for folder in self._folders() if _record_of(folder) is not None]
+        if any(file.is_file() and "\N{REPLACEMENT CHARACTER}" in _lossy_text(file) for file in files):
+            return []
         hosts = set()
         for name in (CA_FILE, KEY_FILE):
             prefix, suffix = name.split("{host}")
