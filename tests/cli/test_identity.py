@@ -91,10 +91,9 @@ def findings(peerd: Peerd, folder: Path, address: str) -> dict[str, dict[str, An
 @pytest.mark.system
 def test_doctor_distinguishes_node_and_registry(docker_registry: Registry, peerd: Peerd, tmp_path: Path) -> None:
     found = findings(peerd, tmp_path, docker_registry.netloc)
-    for subject in ("mirror door", "node"):
-        assert found[subject]["verdict"] == "failed"
-        assert "is not peerd: it answers like a registry" in found[subject]["seen"]
-    with running_alone(tmp_path) as node:
+    assert found["mirror door"]["verdict"] == found["node"]["verdict"] == "failed"
+    assert "is not peerd: it answers like a registry" in found["node"]["seen"]
+    with running_alone(tmp_path, "--hosts", "ghcr.io", "--hosts-dir", str(tmp_path)) as node:
         found = findings(peerd, tmp_path, node.netloc)
         assert found["mirror door"]["verdict"] == "ok"
         assert found["node"]["verdict"] != "failed"

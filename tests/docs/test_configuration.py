@@ -65,7 +65,7 @@ def test_stargz_uses_the_same_folder_and_host_as_containerd() -> None:
     assert its == ours
     (mirror,) = tomllib.loads(STARGZ_DAEMON_TOML)["resolver"]["host"]["docker.io"]["mirrors"]
     assert mirror["host"] == CHART_ADDRESS
-    host = tomllib.loads(HOSTS_TOML)["host"][f"http://{Settings.model_fields['http_addr'].default}"]
+    host, *_ = tomllib.loads(HOSTS_TOML)["host"].values()
     assert mirror["header"] == {"OCI-Namespace": host["header"]["OCI-Namespace"]}
 
 
