@@ -245,8 +245,8 @@ class HostsDir:
 
         The result is empty while one of peerd's files is not UTF-8, because it may name a CA once it is corrected.
         """
-        files = [folder / FILE for folder in self._folders() if _record_of(folder) is not None]
-        if any(file.is_file() and "\N{REPLACEMENT CHARACTER}" in _lossy_text(file) for file in files):
+        changed = [folder / FILE for folder in self._folders() if _record_of(folder) is not None]
+        if any(file.is_file() and "\N{REPLACEMENT CHARACTER}" in _lossy_text(file) for file in changed):
             return []
         hosts = set()
         for name in (CA_FILE, KEY_FILE):
