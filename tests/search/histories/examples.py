@@ -278,7 +278,7 @@ EXAMPLES = {
         _step("typo", ALL, then=2),
     ),
     "last-copy-is-purged": _history(
-        _listed(CLOSED, "x", None), _step("delete", CLOSED, then=2), _step("purge", HOLDER, CLOSED, then=5)
+        _listed(CLOSED, "x", None), _step("delete", CLOSED, then=2), _step("purge", HOLDER, CLOSED, then=5), pools="xy"
     ),
     "private-copy-in-an-outage": _history(
         _step("read", "c", "alice", CLOSED, then=0.5),
