@@ -303,7 +303,6 @@ async def _build(
     # handover.
     operation_tasks = Tasks()
     keeping_tasks = Tasks()
-    load = partial(load_of, cache, metrics, savings, pulls.served_bytes, copies)
     operations = Operations(
         settings,
         core,
@@ -312,12 +311,14 @@ async def _build(
         store,
         cluster.others,
         pulls=pulls,
-        load=load,
+        downloads=copies,
+        load=partial(load_of, cache, metrics, savings, pulls.served_bytes),
         threads=threads,
         tasks=operation_tasks,
         rng=_RANDOM,
     )
     await base.until_handover.enter_async_context(access_control.labels.stored(operations.items.local_ids))
+    await base.until_handover.enter_async_context(operations.reports.stored())
     if gossip is not None:
         base.advertiser.connect(gossip)
     await stack.enter_async_context(store.running())

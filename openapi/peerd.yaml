@@ -1043,7 +1043,7 @@ paths:
       operationId: get_savings
       tags: [operations]
       summary: Show what the cluster has saved
-      description: Asks all live members, which takes at most 20 seconds. Each counts since its own start.
+      description: Asks all live members, which takes at most 20 seconds. `totals` survives restarts, and in the other sums each node counts since its own start.
       parameters:
         - $ref: "#/components/parameters/CorrelationId"
       responses:
@@ -1053,7 +1053,7 @@ paths:
           content:
             application/json:
               schema: { $ref: "#/components/schemas/Savings" }
-              example: { nodes: 4, unanswered: [], served_bytes: 201326592, delivered_bytes: 268435456, unused_prepared_bytes: 0, upstream_bytes: 67108864, bypassed_bytes: 0, saved_share: 0.75 }
+              example: { nodes: 4, unanswered: [], served_bytes: 201326592, delivered_bytes: 268435456, unused_prepared_bytes: 0, upstream_bytes: 67108864, bypassed_bytes: 0, saved_share: 0.75, totals: { nodes: [{ node: node-a, since: "2025-06-01T09:23:45Z", delivered_bytes: 536870912, upstream_bytes: 67108864, bypassed_bytes: 0, unused_prepared_bytes: 0 }], not_counted: [], delivered_bytes: 536870912, upstream_bytes: 67108864, bypassed_bytes: 0, unused_prepared_bytes: 0, saved_share: 0.875 } }
         "500": { $ref: "#/components/responses/InternalError" }
 
   /api/v1/findings:
@@ -1141,7 +1141,7 @@ paths:
       summary: List containerd's pulls
       description: |
         How long each pull took, where its layers came from, and what it mostly waited for, as `peerd pulls` shows it. Each node remembers its
-        last 1,000 pulls, until it restarts.
+        last 1,000 pulls, also after a restart.
 
         An image has its name if `/api/v1/items` would show that name, or if the request has `X-Peerd-Key-Proof`.
       parameters:
@@ -2688,11 +2688,15 @@ components:
         received: { $ref: "#/components/schemas/ReceivedBytes" }
         uploaded: { type: integer, minimum: 0, description: Sent to other nodes. }
         balance: { $ref: "#/components/schemas/Balance" }
+        totals:
+          description: Its sums over all its restarts; null if it has sent none.
+          default: null
+          oneOf: [{ $ref: "#/components/schemas/NodeTotals" }, { type: "null" }]
 
     Savings:
       type: object
       description: What the clients of all nodes got, and what upstream sent for it.
-      required: [nodes, unanswered, served_bytes, delivered_bytes, unused_prepared_bytes, upstream_bytes, bypassed_bytes, saved_share]
+      required: [nodes, unanswered, served_bytes, delivered_bytes, unused_prepared_bytes, upstream_bytes, bypassed_bytes, saved_share, totals]
       properties:
         nodes: { type: integer, minimum: 1, description: How many nodes are counted. }
         unanswered:
@@ -2707,6 +2711,32 @@ components:
         saved_share:
           type: [number, "null"]
           description: 1 minus `upstream_bytes` divided by `delivered_bytes`, which may be negative; null until a client has read something.
+        totals: { $ref: "#/components/schemas/ClusterTotals" }
+
+    ClusterTotals:
+      type: object
+      description: The sums of the totals that nodes keep with their caches. A restart does not reset them.
+      required: [nodes, not_counted, delivered_bytes, upstream_bytes, bypassed_bytes, unused_prepared_bytes, saved_share]
+      properties:
+        nodes: { type: array, description: The nodes that are counted., items: { $ref: "#/components/schemas/NodeTotals" } }
+        not_counted: { type: array, description: "Members that have stopped or failed, or have sent no totals.", items: { type: string } }
+        delivered_bytes: { type: integer, minimum: 0, description: What clients got. }
+        upstream_bytes: { type: integer, minimum: 0, description: What upstream sent. }
+        bypassed_bytes: { type: integer, minimum: 0, description: Layers that containerd has pulled without peerd. }
+        unused_prepared_bytes: { type: integer, minimum: 0, description: Layers that were unpacked for a pull that has not come. }
+        saved_share: { type: [number, "null"], description: "As in `Savings`, but of these sums." }
+
+    NodeTotals:
+      type: object
+      description: The figures of a node's `Balance`, summed over its restarts.
+      required: [node, since, delivered_bytes, upstream_bytes, bypassed_bytes, unused_prepared_bytes]
+      properties:
+        node: { type: string, description: The node's name. }
+        since: { type: string, format: date-time, description: "When the node began to count, in UTC." }
+        delivered_bytes: { type: integer, minimum: 0, description: What clients got. }
+        upstream_bytes: { type: integer, minimum: 0, description: What upstream sent. }
+        bypassed_bytes: { type: integer, minimum: 0, description: Layers that containerd has pulled without peerd. }
+        unused_prepared_bytes: { type: integer, minimum: 0, description: Layers that were unpacked for a pull that has not come. }
 
     GoalList:
       type: object
@@ -2843,6 +2873,52 @@ components:
           items: { $ref: "#/components/schemas/MissingNodes" }
         private_names: { type: boolean, description: Whether the request has proved that it may see the names of private images. }
         now: { type: string, format: date-time, description: "The time of the node that answers, in UTC." }
+        rollout:
+          description: With `image`, the summary of its newest version, whatever the `limit`; null without `image`, or without pulls.
+          oneOf: [{ $ref: "#/components/schemas/Rollout" }, { type: "null" }]
+
+    Rollout:
+      type: object
+      description: The summary of the pulls of one version of an image.
+      required: [image, digest, started_at, nodes, complete_nodes, running_nodes, median_seconds, slowest, failed_pulls, failures, copies]
+      properties:
+        image: { type: [string, "null"], description: The name that was pulled first; null if the name is private. }
+        digest: { type: [string, "null"], description: Of its index or manifest; null if no node has resolved the name. }
+        started_at: { type: string, format: date-time, description: "When the first pull began, in UTC." }
+        nodes: { type: integer, minimum: 1, description: Number of nodes that have tried to pull it. }
+        complete_nodes: { type: integer, minimum: 0, description: Number of nodes whose last pull is complete. }
+        running_nodes: { type: integer, minimum: 0, description: Number of nodes whose last pull is running. }
+        median_seconds: { type: [number, "null"], minimum: 0, description: The median of each node's slowest complete pull; null if none is complete. }
+        slowest:
+          description: The slowest complete pull; null if none is complete.
+          oneOf: [{ $ref: "#/components/schemas/Pull" }, { type: "null" }]
+        failed_pulls: { type: integer, minimum: 0, description: "Number of failed or abandoned pulls, also if a retry has succeeded." }
+        failures:
+          type: array
+          description: The nodes whose last pull has failed or was abandoned, by error.
+          items: { $ref: "#/components/schemas/RolloutFailure" }
+        copies:
+          description: What the registry has sent; null if no node has the image's manifest.
+          oneOf: [{ $ref: "#/components/schemas/RolloutCopies" }, { type: "null" }]
+
+    RolloutFailure:
+      type: object
+      description: Nodes whose last pull has ended with the same error.
+      required: [error, nodes]
+      properties:
+        error: { type: [string, "null"], description: The `error` of these pulls. }
+        nodes: { type: array, items: { type: string }, description: The names of the nodes. }
+
+    RolloutCopies:
+      type: object
+      description: What the registry has sent of an image's blobs to all nodes, since the first pull began.
+      required: [count, registry_bytes, bypassed_bytes, complete]
+      properties:
+        count: { type: number, minimum: 0, description: How often it has sent the same bytes; 0 if it has sent nothing. }
+        registry_bytes: { type: integer, minimum: 0, description: The bytes that it has sent. }
+        bypassed_bytes: { type: integer, minimum: 0, description: The part of `registry_bytes` that containerd has pulled without peerd. }
+        complete: { type: boolean, description: "Whether all nodes are counted. If not, the registry may have sent more." }
+
     Pull:
       type: object
       description: One pull of an image by one node's containerd.

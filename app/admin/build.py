@@ -2,6 +2,7 @@
 
 import random
 from collections.abc import Callable, Mapping
+from dataclasses import replace
 from functools import partial
 
 from app.access.build import AccessControl
@@ -11,11 +12,13 @@ from app.admin.preheat import Preheats
 from app.admin.pull_lists import PullLists
 from app.admin.puller import Puller
 from app.admin.purge import Purger
+from app.admin.stored_reports import StoredReports
 from app.concurrency.tasks import Tasks
 from app.concurrency.threads import Threads
 from app.containerd.store import ContainerdStore
 from app.hub.hub import Hub
-from app.peer_rpc.calls import ITEMS, LOAD, PROGRESS, PULL, PULLS, PURGE
+from app.observability.upstream_copies import UpstreamDownloads
+from app.peer_rpc.calls import DOWNLOADS, IMAGE_BLOBS, ITEMS, LOAD, PROGRESS, PULL, PULLS, PURGE
 from app.peer_rpc.documents import Load
 from app.peer_rpc.nodes import OtherNodes
 from app.pull_tracker.watch import Pulls
@@ -39,6 +42,7 @@ class Operations:
         others: OtherNodes,
         *,
         pulls: Pulls,
+        downloads: UpstreamDownloads,
         load: Callable[[], Load],
         threads: Threads,
         tasks: Tasks,
@@ -68,13 +72,16 @@ class Operations:
         )
         store.follow(self.items.changed)
         self.item_lists = ItemLists(me, self.items, others)
-        self.pull_lists = PullLists(me, pulls.records, self.items, others)
+        self.pull_lists = PullLists(me, pulls.records, self.items, downloads, others)
+        self.reports = StoredReports(core.cache.layout, load, pulls, downloads, self.items.shown_names)
         self.loads = NodeStats(others, tasks=tasks)
         self.routes = [
             PURGE.served_by(purger.purge),
             PULL.served_by(self.preheats.accept),
             PROGRESS.served_by(lambda job: self.preheats.progress(job.id)),
-            LOAD.served_by(lambda _: load()),
+            LOAD.served_by(lambda _: replace(load(), from_upstream=downloads.reported(), totals=self.reports.totals())),
             ITEMS.served_by(self.items.for_other_node),
             PULLS.served_by(self.pull_lists.for_other_node),
+            IMAGE_BLOBS.served_by(self.pull_lists.blobs_of),
+            DOWNLOADS.served_by(self.pull_lists.downloads_of),
         ]

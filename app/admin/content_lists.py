@@ -175,6 +175,16 @@ class Items:
         labels = [one for one in self._labels if one.kind == "image" and one.name in names]
         return {one.name for one in labels if consent is None or self._is_for(consent, one)}
 
+    def containerd_names(self) -> dict[str, str]:
+        """Return a name for each digest of containerd's images, with a tag if there is one. It may be private."""
+        images = (image for images in self._store.images().values() for image in images)
+        by_digest = {str(image.root): str(image.location) for image in images}
+        return by_digest | {str(digest): tag for tag, digest in self._containerd_tags.items()}
+
+    async def parts_of(self, digest: str) -> list[str]:
+        """Return the digests of an image's manifests and blobs, as far as this node has the manifests."""
+        return list(_image(None, digest, await self._read_manifests([digest])).parts)
+
     def _labels_for(self, consent: str) -> list[Label]:
         return [one for one in self._known_labels() if self._is_for(consent, one)]
 

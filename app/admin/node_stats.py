@@ -4,18 +4,20 @@ The values are not part of gossip, because regular updates between a thousand no
 """
 
 import asyncio
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager
+from datetime import UTC, datetime
 from functools import partial
 
 from app.admin.content_lists import CLUSTER_SECONDS
-from app.api.models import Savings
+from app.api.models import ClusterTotals, NodeTotals, Savings
 from app.cache.chunk_cache import ChunkCache
 from app.concurrency.single_flight import SingleFlight
 from app.concurrency.tasks import Tasks
+from app.observability.formats import Totals
 from app.observability.metrics import Metrics, value_of
 from app.observability.savings import SavingsCounter
-from app.observability.upstream_copies import CONTENTS_REPORTED_MAX, Received, UpstreamDownloads, combined
+from app.observability.upstream_copies import Received, combined
 from app.peer_rpc.calls import LOAD
 from app.peer_rpc.documents import Document, Load
 from app.peer_rpc.nodes import OtherNodes
@@ -29,18 +31,8 @@ In a large cluster, the node pauses for longer than POLL_SECONDS between polls t
 """
 
 
-def load_of(
-    cache: ChunkCache,
-    metrics: Metrics,
-    savings: SavingsCounter,
-    served_bytes: ServedBytes,
-    copies: UpstreamDownloads | None = None,
-) -> Load:
-    """Return the cache size and traffic counters of this node.
-
-    `copies` records the content that this node has recently downloaded from upstream. Pass it when the result is for
-    another node, so that the result includes these downloads.
-    """
+def load_of(cache: ChunkCache, metrics: Metrics, savings: SavingsCounter, served_bytes: ServedBytes) -> Load:
+    """Return the cache size of this node, and the traffic counters of this process."""
     served = {f"served_{kind.value}": value_of(counter) for kind, counter in metrics.served.items()}
     received = {f"received_{kind.value}": value_of(counter) for kind, counter in metrics.received.items()}
     return Load(
@@ -48,14 +40,42 @@ def load_of(
         cache.quota,
         **served,
         **received,
+        from_upstream=(),
+        totals=None,
         uploaded=value_of(metrics.uploaded),
-        from_upstream=tuple(copies.newest_first()[:CONTENTS_REPORTED_MAX]) if copies else (),
         unpacked=served_bytes.prepared_bytes,
         selftest=savings.selftest_bytes,
         bypassed=value_of(metrics.bypassed),
         repeated=served_bytes.repeated_bytes,
         unused_prepared=served_bytes.unused_prepared_bytes,
         cache_shortfall=max(0, cache.quota - cache.limit),
+    )
+
+
+def totals_document(name: str, totals: Totals) -> NodeTotals:
+    """Return a node's totals as the API shows them."""
+    return NodeTotals(
+        node=name,
+        since=datetime.fromtimestamp(totals.since, UTC),
+        delivered_bytes=totals.delivered,
+        upstream_bytes=totals.upstream,
+        bypassed_bytes=totals.bypassed,
+        unused_prepared_bytes=totals.unused_prepared,
+    )
+
+
+def _cluster_totals(loads: Mapping[str, Load], members: Iterable[str]) -> ClusterTotals:
+    nodes = [totals_document(name, load.totals) for name, load in sorted(loads.items()) if load.totals]
+    delivered = sum(one.delivered_bytes for one in nodes)
+    upstream = sum(one.upstream_bytes for one in nodes)
+    return ClusterTotals(
+        nodes=nodes,
+        not_counted=sorted({*members, *loads} - {one.node for one in nodes}),
+        delivered_bytes=delivered,
+        upstream_bytes=upstream,
+        bypassed_bytes=sum(one.bypassed_bytes for one in nodes),
+        unused_prepared_bytes=sum(one.unused_prepared_bytes for one in nodes),
+        saved_share=1 - upstream / delivered if delivered else None,
     )
 
 
@@ -77,14 +97,14 @@ class NodeStats:
         self.answered = 0
         self._summing: SingleFlight[None, Savings] = SingleFlight()
 
-    async def savings(self, own: Load) -> Savings:
+    async def savings(self, me: str, own: Load, members: Iterable[str]) -> Savings:
         """Ask all nodes now, and return the cluster's savings, including this node's values in `own`.
 
-        Concurrent calls share the same requests.
+        `members` names all known nodes, also those that have stopped. Concurrent calls share the same requests.
         """
-        return await self._summing.ask(None, partial(self._sum, own))
+        return await self._summing.ask(None, partial(self._sum, me, own, members))
 
-    async def _sum(self, own: Load) -> Savings:
+    async def _sum(self, me: str, own: Load, members: Iterable[str]) -> Savings:
         responses, _ = await self._others.ask_all(names := self._others.live(), LOAD, Document(), CLUSTER_SECONDS)
         loads = [own, *responses.values()]
         delivered = sum(one.delivered for one in loads)
@@ -98,6 +118,7 @@ class NodeStats:
             upstream_bytes=upstream,
             bypassed_bytes=sum(one.bypassed for one in loads),
             saved_share=1 - upstream / delivered if delivered else None,
+            totals=_cluster_totals({me: own, **responses}, members),
         )
 
     def of(self, name: str) -> Load | None:

@@ -180,43 +180,17 @@ class MemberCounts(BaseModel):
     ]
 
 
-class MemberLoad(BaseModel):
-    """A member's cache size, and its byte counts since its start."""
+class NodeTotals(BaseModel):
+    """The figures of a node's `Balance`, summed over its restarts."""
 
     model_config = ConfigDict(frozen=True)
-    cache_used_bytes: Annotated[int, Field(description="Used disk space.", ge=0)]
-    cache_quota_bytes: Annotated[int, Field(description="Maximum disk space.", ge=0)]
-    cache_limit_bytes: Annotated[
-        int, Field(description="The quota, or less if the member reports that its disk has less room.", ge=0)
-    ]
-    served: BytesBySource
-    received: ReceivedBytes
-    uploaded: Annotated[int, Field(description="Sent to other nodes.", ge=0)]
-    balance: Balance
-
-
-class Savings(BaseModel):
-    """What the clients of all nodes got, and what upstream sent for it."""
-
-    model_config = ConfigDict(frozen=True)
-    nodes: Annotated[int, Field(description="How many nodes are counted.", ge=1)]
-    unanswered: Annotated[list[str], Field(description="Live nodes that did not answer. They are not counted.")]
-    served_bytes: Annotated[int, Field(description="Sent to clients.", ge=0)]
-    delivered_bytes: Annotated[int, Field(description="The sum of `delivered` in each node's `Balance`.", ge=0)]
+    node: Annotated[str, Field(description="The node's name.")]
+    since: Annotated[AwareDatetime, Field(description="When the node began to count, in UTC.")]
+    delivered_bytes: Annotated[int, Field(description="What clients got.", ge=0)]
+    upstream_bytes: Annotated[int, Field(description="What upstream sent.", ge=0)]
+    bypassed_bytes: Annotated[int, Field(description="Layers that containerd has pulled without peerd.", ge=0)]
     unused_prepared_bytes: Annotated[
-        int, Field(description="Layers that were unpacked for a pull that has not come. They save nothing.", ge=0)
-    ]
-    upstream_bytes: Annotated[
-        int, Field(description="Received from upstream, also in advance, but not from `peerd selftest`.", ge=0)
-    ]
-    bypassed_bytes: Annotated[
-        int, Field(description="Layers that containerd has pulled without peerd. They are in no other sum.", ge=0)
-    ]
-    saved_share: Annotated[
-        float | None,
-        Field(
-            description="1 minus `upstream_bytes` divided by `delivered_bytes`, which may be negative; null until a client has read something."
-        ),
+        int, Field(description="Layers that were unpacked for a pull that has not come.", ge=0)
     ]
 
 
@@ -287,6 +261,30 @@ class MissingNodes(BaseModel):
     ]
     count: Annotated[int, Field(description="Number of these members.", ge=1)]
     names: Annotated[list[str], Field(description="The names of the first ten.")]
+
+
+class RolloutFailure(BaseModel):
+    """Nodes whose last pull has ended with the same error."""
+
+    model_config = ConfigDict(frozen=True)
+    error: Annotated[str | None, Field(description="The `error` of these pulls.")]
+    nodes: Annotated[list[str], Field(description="The names of the nodes.")]
+
+
+class RolloutCopies(BaseModel):
+    """What the registry has sent of an image's blobs to all nodes, since the first pull began."""
+
+    model_config = ConfigDict(frozen=True)
+    count: Annotated[
+        float, Field(description="How often it has sent the same bytes; 0 if it has sent nothing.", ge=0.0)
+    ]
+    registry_bytes: Annotated[int, Field(description="The bytes that it has sent.", ge=0)]
+    bypassed_bytes: Annotated[
+        int, Field(description="The part of `registry_bytes` that containerd has pulled without peerd.", ge=0)
+    ]
+    complete: Annotated[
+        bool, Field(description="Whether all nodes are counted. If not, the registry may have sent more.")
+    ]
 
 
 class PullBytes(BaseModel):
@@ -553,34 +551,37 @@ class Bytes(BaseModel):
     uploaded: Annotated[int, Field(description="Sent to other nodes.", ge=0)]
 
 
-class Member(BaseModel):
-    """What this node knows about a member."""
+class MemberLoad(BaseModel):
+    """A member's cache size, and its byte counts since its start."""
 
     model_config = ConfigDict(frozen=True)
-    name: Annotated[str, Field(description="Its name in the cluster.")]
-    zone: Annotated[str | None, Field(description="Its zone.")]
-    state: Annotated[Literal["alive", "failed", "left"], Field(description="Its state.")]
-    me: Annotated[bool, Field(description="Whether this is the node itself.")]
-    peer_address: Annotated[str | None, Field(description="Host and port for peers, if known.")]
-    gossip_address: Annotated[str | None, Field(description="Host and port for gossip, if known.")]
-    version: Annotated[str | None, Field(description="Its version of peerd, if known.")]
-    keys: Annotated[int, Field(description="Number of keys in its filter.", ge=0)]
-    filter_version: Annotated[
-        str | None,
-        Field(
-            description="The version of its filter that this node has. If the member itself reports the same text, this node knows all that it holds. Null until the filter arrives, and for this node while it has changes to announce."
-        ),
-    ] = None
-    round_trip_seconds: Annotated[
-        float | None,
-        Field(description="The latest round-trip time; null for this node and before the first measurement.", ge=0.0),
+    cache_used_bytes: Annotated[int, Field(description="Used disk space.", ge=0)]
+    cache_quota_bytes: Annotated[int, Field(description="Maximum disk space.", ge=0)]
+    cache_limit_bytes: Annotated[
+        int, Field(description="The quota, or less if the member reports that its disk has less room.", ge=0)
     ]
-    load: Annotated[
-        MemberLoad | None,
-        Field(
-            description="Its latest cache size and byte counts. This node asks other members only while a client reads `/api/v1/events`; null for a member that was not asked or did not answer."
-        ),
+    served: BytesBySource
+    received: ReceivedBytes
+    uploaded: Annotated[int, Field(description="Sent to other nodes.", ge=0)]
+    balance: Balance
+    totals: Annotated[
+        NodeTotals | None, Field(description="Its sums over all its restarts; null if it has sent none.")
     ] = None
+
+
+class ClusterTotals(BaseModel):
+    """The sums of the totals that nodes keep with their caches. A restart does not reset them."""
+
+    model_config = ConfigDict(frozen=True)
+    nodes: Annotated[list[NodeTotals], Field(description="The nodes that are counted.")]
+    not_counted: Annotated[list[str], Field(description="Members that have stopped or failed, or have sent no totals.")]
+    delivered_bytes: Annotated[int, Field(description="What clients got.", ge=0)]
+    upstream_bytes: Annotated[int, Field(description="What upstream sent.", ge=0)]
+    bypassed_bytes: Annotated[int, Field(description="Layers that containerd has pulled without peerd.", ge=0)]
+    unused_prepared_bytes: Annotated[
+        int, Field(description="Layers that were unpacked for a pull that has not come.", ge=0)
+    ]
+    saved_share: Annotated[float | None, Field(description="As in `Savings`, but of these sums.")]
 
 
 class GoalStatus(BaseModel):
@@ -806,15 +807,60 @@ class Report(BaseModel):
     ]
 
 
-class MemberList(BaseModel):
-    """The members of the cluster."""
+class Member(BaseModel):
+    """What this node knows about a member."""
 
     model_config = ConfigDict(frozen=True)
-    members: Annotated[list[Member], Field(description="Sorted by name, including this node.")]
-    not_joined: Annotated[
-        list[str],
-        Field(description="Addresses that `--join` has listed for 45 seconds, and that belong to none of the members."),
+    name: Annotated[str, Field(description="Its name in the cluster.")]
+    zone: Annotated[str | None, Field(description="Its zone.")]
+    state: Annotated[Literal["alive", "failed", "left"], Field(description="Its state.")]
+    me: Annotated[bool, Field(description="Whether this is the node itself.")]
+    peer_address: Annotated[str | None, Field(description="Host and port for peers, if known.")]
+    gossip_address: Annotated[str | None, Field(description="Host and port for gossip, if known.")]
+    version: Annotated[str | None, Field(description="Its version of peerd, if known.")]
+    keys: Annotated[int, Field(description="Number of keys in its filter.", ge=0)]
+    filter_version: Annotated[
+        str | None,
+        Field(
+            description="The version of its filter that this node has. If the member itself reports the same text, this node knows all that it holds. Null until the filter arrives, and for this node while it has changes to announce."
+        ),
+    ] = None
+    round_trip_seconds: Annotated[
+        float | None,
+        Field(description="The latest round-trip time; null for this node and before the first measurement.", ge=0.0),
     ]
+    load: Annotated[
+        MemberLoad | None,
+        Field(
+            description="Its latest cache size and byte counts. This node asks other members only while a client reads `/api/v1/events`; null for a member that was not asked or did not answer."
+        ),
+    ] = None
+
+
+class Savings(BaseModel):
+    """What the clients of all nodes got, and what upstream sent for it."""
+
+    model_config = ConfigDict(frozen=True)
+    nodes: Annotated[int, Field(description="How many nodes are counted.", ge=1)]
+    unanswered: Annotated[list[str], Field(description="Live nodes that did not answer. They are not counted.")]
+    served_bytes: Annotated[int, Field(description="Sent to clients.", ge=0)]
+    delivered_bytes: Annotated[int, Field(description="The sum of `delivered` in each node's `Balance`.", ge=0)]
+    unused_prepared_bytes: Annotated[
+        int, Field(description="Layers that were unpacked for a pull that has not come. They save nothing.", ge=0)
+    ]
+    upstream_bytes: Annotated[
+        int, Field(description="Received from upstream, also in advance, but not from `peerd selftest`.", ge=0)
+    ]
+    bypassed_bytes: Annotated[
+        int, Field(description="Layers that containerd has pulled without peerd. They are in no other sum.", ge=0)
+    ]
+    saved_share: Annotated[
+        float | None,
+        Field(
+            description="1 minus `upstream_bytes` divided by `delivered_bytes`, which may be negative; null until a client has read something."
+        ),
+    ]
+    totals: ClusterTotals
 
 
 class GoalList(BaseModel):
@@ -831,25 +877,30 @@ class GoalList(BaseModel):
     ]
 
 
-class PullList(BaseModel):
-    """The pulls of a node or of the cluster."""
+class Rollout(BaseModel):
+    """The summary of the pulls of one version of an image."""
 
     model_config = ConfigDict(frozen=True)
-    pulls: Annotated[list[Pull], Field(description="Newest first.")]
-    nodes: Annotated[int, Field(description="Number of nodes that answered, including this one.", ge=1)]
-    missing: Annotated[list[MissingNodes], Field(description="Members whose pulls are unknown.")]
-    private_names: Annotated[
-        bool, Field(description="Whether the request has proved that it may see the names of private images.")
+    image: Annotated[str | None, Field(description="The name that was pulled first; null if the name is private.")]
+    digest: Annotated[str | None, Field(description="Of its index or manifest; null if no node has resolved the name.")]
+    started_at: Annotated[AwareDatetime, Field(description="When the first pull began, in UTC.")]
+    nodes: Annotated[int, Field(description="Number of nodes that have tried to pull it.", ge=1)]
+    complete_nodes: Annotated[int, Field(description="Number of nodes whose last pull is complete.", ge=0)]
+    running_nodes: Annotated[int, Field(description="Number of nodes whose last pull is running.", ge=0)]
+    median_seconds: Annotated[
+        float | None,
+        Field(description="The median of each node's slowest complete pull; null if none is complete.", ge=0.0),
     ]
-    now: Annotated[AwareDatetime, Field(description="The time of the node that answers, in UTC.")]
-
-
-class MembersEvent(BaseModel):
-    """A member has joined, left or changed."""
-
-    model_config = ConfigDict(frozen=True)
-    event: Annotated[Literal["members"], Field(description="The event's name.")]
-    data: MemberList
+    slowest: Annotated[Pull | None, Field(description="The slowest complete pull; null if none is complete.")]
+    failed_pulls: Annotated[
+        int, Field(description="Number of failed or abandoned pulls, also if a retry has succeeded.", ge=0)
+    ]
+    failures: Annotated[
+        list[RolloutFailure], Field(description="The nodes whose last pull has failed or was abandoned, by error.")
+    ]
+    copies: Annotated[
+        RolloutCopies | None, Field(description="What the registry has sent; null if no node has the image's manifest.")
+    ]
 
 
 class Status(BaseModel):
@@ -879,12 +930,50 @@ class Status(BaseModel):
     ]
 
 
+class MemberList(BaseModel):
+    """The members of the cluster."""
+
+    model_config = ConfigDict(frozen=True)
+    members: Annotated[list[Member], Field(description="Sorted by name, including this node.")]
+    not_joined: Annotated[
+        list[str],
+        Field(description="Addresses that `--join` has listed for 45 seconds, and that belong to none of the members."),
+    ]
+
+
+class PullList(BaseModel):
+    """The pulls of a node or of the cluster."""
+
+    model_config = ConfigDict(frozen=True)
+    pulls: Annotated[list[Pull], Field(description="Newest first.")]
+    nodes: Annotated[int, Field(description="Number of nodes that answered, including this one.", ge=1)]
+    missing: Annotated[list[MissingNodes], Field(description="Members whose pulls are unknown.")]
+    private_names: Annotated[
+        bool, Field(description="Whether the request has proved that it may see the names of private images.")
+    ]
+    now: Annotated[AwareDatetime, Field(description="The time of the node that answers, in UTC.")]
+    rollout: Annotated[
+        Rollout | None,
+        Field(
+            description="With `image`, the summary of its newest version, whatever the `limit`; null without `image`, or without pulls."
+        ),
+    ] = None
+
+
 class StatusEvent(BaseModel):
     """This node's status has changed."""
 
     model_config = ConfigDict(frozen=True)
     event: Annotated[Literal["status"], Field(description="The event's name.")]
     data: Status
+
+
+class MembersEvent(BaseModel):
+    """A member has joined, left or changed."""
+
+    model_config = ConfigDict(frozen=True)
+    event: Annotated[Literal["members"], Field(description="The event's name.")]
+    data: MemberList
 
 
 class Event(RootModel[Union[StatusEvent, MembersEvent, TransfersEvent, ImagesEvent]]):

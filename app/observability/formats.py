@@ -1,6 +1,6 @@
-"""The format of the stored labels, and the units in which nodes report their downloads to each other.
+"""The formats of the stored labels and totals, and the units in which nodes report their downloads to each other.
 
-A change to the labels needs a step in `app.migrations` (docs/development/design.md, Formats).
+A change to what is stored needs a step in `app.migrations` (docs/development/design.md, Formats).
 """
 
 import hashlib
@@ -10,6 +10,7 @@ from typing import Annotated, Literal
 from pydantic import BaseModel, Field
 
 from app.content.byte_range import chunk_count
+from app.content.json_text import Count
 
 BITMAP_BITS_MAX = 1024
 _BYTES_PER_BIT_MIN = 64 << 10
@@ -50,6 +51,36 @@ class SavedLabels(BaseModel):
 
     consent: str
     labels: list[Label]
+
+
+@dataclass(frozen=True, slots=True)
+class Totals:
+    """The content of `totals.json`: a node's bytes over all its restarts, which `Balance` in the API describes.
+
+    `since` is when the node began to count, in seconds since the epoch.
+    """
+
+    since: Annotated[Count, Field(lt=10**11)]
+    delivered: Count = 0
+    upstream: Count = 0
+    bypassed: Count = 0
+    unused_prepared: Count = 0
+
+
+@dataclass(frozen=True, slots=True)
+class BlobDownload:
+    """What a registry has sent of one blob to one node.
+
+    Attributes:
+        blob: the blob's `reported_id`.
+        received: the number of bytes, including repetitions.
+        at: when the last byte was received, in seconds since the epoch.
+    """
+
+    blob: str
+    size: Count
+    received: Count
+    at: Count
 
 
 def bytes_per_bit(size: int) -> int:

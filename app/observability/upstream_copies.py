@@ -26,7 +26,7 @@ from app.content.byte_range import ByteRange, chunk_count, chunk_range
 from app.content.location import BlobInRegistry, Location
 from app.content.source import Content
 from app.observability.content_labels import is_shown
-from app.observability.formats import bytes_per_bit, reported_id
+from app.observability.formats import BlobDownload, bytes_per_bit, reported_id
 
 CONTENTS_MAX = 1000
 """The maximum number of blobs in a node's records, and in the merged records of all nodes. The oldest records are
@@ -98,6 +98,7 @@ class UpstreamDownloads:
         self._consent = consent
         self._clock = clock
         self._known: FIFOCache[tuple[str, str], Received] = FIFOCache(CONTENTS_MAX)
+        self._of_registries: FIFOCache[str, BlobDownload] = FIFOCache(CONTENTS_MAX)
 
     def record_upstream_bytes(self, content: Content, span: ByteRange) -> None:
         """Record bytes of a blob that upstream sent, even if their chunk was not completed."""
@@ -113,6 +114,22 @@ class UpstreamDownloads:
         known.count += len(span)
         known.bitmap |= (1 << len(touched)) - 1 << touched.start
         known.at = int(self._clock())
+        if isinstance(content.location, BlobInRegistry):
+            earlier = self._of_registries.pop(known.content, None)
+            received = len(span) + (earlier.received if earlier else 0)
+            self._of_registries[known.content] = BlobDownload(known.content, content.size, received, known.at)
+
+    def of_registries(self) -> tuple[BlobDownload, ...]:
+        """Return the downloads of images' blobs, oldest first. They have no names, so they may be stored."""
+        return tuple(self._of_registries.values())
+
+    def restore(self, downloads: Iterable[BlobDownload]) -> None:
+        """Add what `of_registries` has returned in an earlier process."""
+        self._of_registries.update((one.blob, one) for one in downloads)
+
+    def reported(self) -> tuple[Received, ...]:
+        """Return the records that other nodes get, the most recent first."""
+        return tuple(self.newest_first()[:CONTENTS_REPORTED_MAX])
 
     def newest_first(self) -> list[Received]:
         """Return all records, the most recent first."""

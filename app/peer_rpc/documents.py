@@ -19,7 +19,7 @@ from app.content.location import BlobInRegistry, FileAtUrl, HubRequest, Manifest
 from app.content.reference import ALL_FILES, FileSelection
 from app.content.requester import Requester
 from app.content.source import Named
-from app.observability.formats import bytes_per_bit
+from app.observability.formats import BlobDownload, Totals, bytes_per_bit
 from app.observability.upstream_copies import CONTENTS_REPORTED_MAX, NAME_LENGTH_MAX, Received
 from app.swarm import protocol
 
@@ -205,6 +205,7 @@ class Load(Document):
         selftest: how much of `received_upstream` came from `peerd selftest`.
         bypassed: the layers that containerd has pulled without going through peerd.
         cache_shortfall: how much of `cache_quota` does not fit on the disk.
+        totals: the sums over all of the node's restarts, if it reports them.
     """
 
     cache_used: Count
@@ -223,6 +224,7 @@ class Load(Document):
     repeated: Count = 0
     unused_prepared: Count = 0
     cache_shortfall: Count = 0
+    totals: Totals | None = None
 
     @property
     def served(self) -> int:
@@ -314,6 +316,30 @@ class NodePulls(Document):
 
     pulls: list[Pull]
     uptime_seconds: _Seconds
+
+
+@dataclass(frozen=True, slots=True)
+class ImageDigest(Document):
+    """Asks a node for the `BlobIds` of the image with this index or manifest."""
+
+    digest: DigestText
+
+
+@dataclass(frozen=True, slots=True)
+class BlobIds(Document):
+    """The blobs of an image, each by its `reported_id`. It is empty if the node lacks the image's manifest.
+
+    As a request, it asks a node for its `BlobDownloads` of these blobs.
+    """
+
+    blobs: Annotated[tuple[str, ...], Field(max_length=PARTS_MAX)]
+
+
+@dataclass(frozen=True, slots=True)
+class BlobDownloads(Document):
+    """What registries have sent of some blobs to a node."""
+
+    downloads: Annotated[tuple[BlobDownload, ...], Field(max_length=PARTS_MAX)]
 
 
 @dataclass(frozen=True, slots=True)

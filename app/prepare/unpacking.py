@@ -12,7 +12,7 @@ import logging
 import math
 import os
 import time
-from collections.abc import Callable, Coroutine, Sequence
+from collections.abc import AsyncIterator, Callable, Coroutine, Sequence
 from contextlib import aclosing, nullcontext
 from dataclasses import dataclass, field
 from functools import partial
@@ -59,6 +59,9 @@ ABORTED_SECONDS = 1.0
 
 containerd may still complete that call, so an immediate deletion could come before the lease exists.
 """
+
+COMMIT_SECONDS = 10.0
+"""How long cancelled work waits to learn whether containerd has stored a layer of which it has got every byte."""
 
 TAKEN_OVER_AT_ONCE = 4
 
@@ -341,9 +344,31 @@ class Unpacker:
         # Wait for the download even if containerd has the blob, perhaps from another repository. Only the download
         # shows that the blob is a part of this repository.
         await copy.received_beyond(blob, 0)
-        async with aclosing(copy.iter_bytes(blob)) as buffers:
-            if await containerd.write(blob, buffers, lease):
-                self._on_written(blob)
+        is_sent = False
+
+        async def sent(buffers: AsyncIterator[bytes]) -> AsyncIterator[bytes]:
+            nonlocal is_sent
+            async for buffer in buffers:
+                yield buffer
+            is_sent = True
+
+        async def write() -> None:
+            async with aclosing(copy.iter_bytes(blob)) as buffers:
+                if await containerd.write(blob, sent(buffers), lease):
+                    self._on_written(blob)
+
+        writing = asyncio.create_task(write(), name="write a layer")
+        try:
+            await asyncio.shield(writing)
+        finally:
+            # A pull cancels this work, but containerd still commits a layer that is sent. That pull then uses the
+            # layer, which must count as prepared.
+            try:
+                if is_sent:
+                    await asyncio.wait([writing], timeout=COMMIT_SECONDS)
+            finally:
+                writing.cancel()
+                await asyncio.gather(writing, return_exceptions=True)
 
     # The disk
 

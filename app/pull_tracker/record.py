@@ -1,9 +1,12 @@
-"""The record of one pull. `Pull` in openapi/peerd.yaml describes its fields for users."""
+"""The record of one pull. `Pull` in openapi/peerd.yaml describes its fields for users.
+
+Records are stored in `pulls.json` (`app.admin.formats`).
+"""
 
 from dataclasses import dataclass
 from typing import Literal, NamedTuple
 
-from app.content.digest import Digest
+from app.content.json_text import DigestText
 from app.download.wait_cause import WaitCause
 
 State = Literal["running", "complete", "failed", "abandoned", "unknown"]
@@ -50,7 +53,7 @@ class Pull:
 
     Attributes:
         image: the image's name, which may be confidential. If the pull bypassed the node, the name comes from
-            containerd's image list, and is not validated.
+            containerd's image list, and is not validated. It is empty if the record was stored without its name.
         registry: the registry, as the image's name spells it.
         began_at: in seconds since the epoch. `seconds` and `last_byte_seconds` count from this time.
         waited_for: what the pull waited for longest, or None if that is unknown. `waited_seconds` is the total time
@@ -62,7 +65,7 @@ class Pull:
 
     image: str
     registry: str
-    digest: Digest | None = None
+    digest: DigestText | None = None
     state: State = "complete"
     error: str | None = None
     began_at: float

@@ -1,6 +1,6 @@
 """Records which bytes of each layer this node has given to containerd, to tell where a pull's bytes came from."""
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 
 from cachetools import LRUCache
@@ -78,13 +78,16 @@ class ServedBytes:
             containerd requests the whole rest of the layer for each range that it wants, and disconnects after that
             range.
         prepared_bytes: the size of the layers that the node unpacked in advance, and that a pull has then used.
-        unused_prepared_bytes: the size of the layers that the node unpacked in advance, and that no pull has used.
+        written_bytes: the size of the layers that this process has unpacked in advance.
+        unused_prepared_bytes: the part of `written_bytes` that no pull has used.
     """
 
     def __init__(self) -> None:
         self.repeated_bytes = 0
         self.prepared_bytes = 0
+        self.written_bytes = 0
         self.unused_prepared_bytes = 0
+        self._restored: set[Digest] = set()
         self._unsettled: LRUCache[Digest, _ServedBlob] = LRUCache(LAYERS_MAX)
         self._prepared_at: LRUCache[Digest, float] = LRUCache(LAYERS_MAX)
         self._settled_at: LRUCache[Digest, float] = LRUCache(LAYERS_MAX)
@@ -116,7 +119,18 @@ class ServedBytes:
     def prepared(self, digest: Digest, size: int, now: float) -> None:
         """Record that the node has written a layer to containerd in advance, before any pull requested it."""
         self._prepared_at[digest] = now
+        self._restored.discard(digest)
+        self.written_bytes += size
         self.unused_prepared_bytes += size
+
+    def unused_layers(self) -> dict[Digest, float]:
+        """Return when each prepared layer was written that no pull has used."""
+        return dict(self._prepared_at)
+
+    def restore(self, unused_layers: Mapping[Digest, float]) -> None:
+        """Add the layers that an earlier peerd process has prepared, so that they count when a pull uses them."""
+        self._prepared_at.update(unused_layers)
+        self._restored.update(unused_layers)
 
     def so_far(self, digests: Iterable[Digest]) -> Bytes:
         """Return the bytes of these blobs that were sent to containerd so far, by source."""
@@ -159,7 +173,8 @@ class ServedBytes:
         rest = max(0, layer.size - known.sent)
         if prepared_at is not None and not (is_new and prepared_at < (layer.stored_at or 0.0)):
             self.prepared_bytes += rest
-            self.unused_prepared_bytes = max(0, self.unused_prepared_bytes - rest)
+            if layer.digest not in self._restored:
+                self.unused_prepared_bytes = max(0, self.unused_prepared_bytes - rest)
             return known._replace(prepared=rest)
         present = min(rest, served.earlier) if is_new else rest
         if layer.snapshotter is not None:

@@ -5,7 +5,7 @@ Times are in seconds since the epoch, by the clock that containerd uses too.
 
 import math
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import replace
 from typing import NamedTuple
 
@@ -85,6 +85,14 @@ class Tracker:
         running = (self._record(one, "running", now) for one in self._open)
         pulls = [*running, *(one.pull for one in self._unread), *self._ended]
         return sorted(pulls, key=lambda one: -one.began_at)
+
+    def ended(self) -> list[Pull]:
+        """Return the records of the recent pulls that containerd has ended, in that order."""
+        return [*self._ended, *(one.pull for one in self._unread)]
+
+    def restore(self, pulls: Iterable[Pull]) -> None:
+        """Add the records of an earlier peerd process, which has already reported them."""
+        self._ended.extend(pulls)
 
     # Requests
 

@@ -3,7 +3,7 @@
 import asyncio
 import logging
 import time
-from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequence
 from contextlib import asynccontextmanager, contextmanager, suppress
 
 from app.concurrency.cpu_time import read_cpu
@@ -85,6 +85,14 @@ class Pulls:
     def records(self) -> list[Pull]:
         """Return the running and the recent pulls, newest first."""
         return self._tracker.records(time.time())
+
+    def ended(self) -> list[Pull]:
+        """Return the recent pulls that have ended, in that order."""
+        return self._tracker.ended()
+
+    def restore(self, pulls: Iterable[Pull]) -> None:
+        """Add the records of an earlier peerd process. They are listed, but not logged or counted again."""
+        self._tracker.restore(pulls)
 
     @asynccontextmanager
     async def watching(self) -> AsyncIterator[None]:

@@ -6,6 +6,7 @@ import time
 from collections import Counter
 from collections.abc import AsyncIterator
 from contextlib import suppress
+from dataclasses import replace
 from datetime import UTC, datetime
 from itertools import islice
 
@@ -15,7 +16,7 @@ from prometheus_client.exposition import choose_encoder
 from starlette.responses import JSONResponse, PlainTextResponse, Response, StreamingResponse
 
 from app import __version__
-from app.admin.node_stats import load_of
+from app.admin.node_stats import load_of, totals_document
 from app.admin.preheat import Preheat
 from app.admin.purge_targets import parse_target
 from app.api import models
@@ -114,7 +115,7 @@ async def get_status(request: Request) -> models.Status:
     node = node_of(request)
     settings = node.settings
     own = _own_load(node)
-    load = _member_load_of(own)
+    load = _member_load_of(settings.node_name, own)
     asked = node.containerd_asked_at
     sizes = [blob.size for blob in node.store.blobs()]
     return models.Status(
@@ -157,7 +158,7 @@ async def list_members(request: Request) -> models.MemberList:
     node = node_of(request)
     settings = node.settings
     gossip = node.gossip
-    own = _member_load_of(_own_load(node))
+    own = _member_load_of(settings.node_name, _own_load(node))
     if gossip is None:
         alone = models.Member(
             name=settings.node_name,
@@ -189,7 +190,7 @@ async def list_members(request: Request) -> models.MemberList:
                 keys=gossip.keys_held_by(member),
                 filter_version=gossip.filter_version(member),
                 round_trip_seconds=round_trips.get(member.name),
-                load=own if me else _member_load_of(known) if known is not None else None,
+                load=own if me else _member_load_of(member.name, known) if known is not None else None,
             )
         )
     return models.MemberList(members=members, not_joined=node.health.not_joined())
@@ -198,7 +199,8 @@ async def list_members(request: Request) -> models.MemberList:
 async def get_savings(request: Request) -> models.Savings:
     """Return how much traffic from upstream the whole cluster has saved."""
     node = node_of(request)
-    return await node.operations.loads.savings(_own_load(node))
+    members = [member.name for member, _ in node.health.members()]
+    return await node.operations.loads.savings(node.settings.node_name, _own_load(node), members)
 
 
 async def get_findings(request: Request) -> models.Report:
@@ -402,10 +404,11 @@ async def purge_content(
 
 
 def _own_load(node: NodeServices) -> Load:
-    return load_of(node.cache, node.metrics, node.savings, node.pulls.served_bytes)
+    load = load_of(node.cache, node.metrics, node.savings, node.pulls.served_bytes)
+    return replace(load, totals=node.operations.reports.totals())
 
 
-def _member_load_of(load: Load) -> models.MemberLoad:
+def _member_load_of(name: str, load: Load) -> models.MemberLoad:
     """Convert a node's cache and traffic figures to the API's model."""
     return models.MemberLoad(
         cache_used_bytes=load.cache_used,
@@ -427,6 +430,7 @@ def _member_load_of(load: Load) -> models.MemberLoad:
             upstream=load.upstream,
             bypassed=load.bypassed,
         ),
+        totals=totals_document(name, load.totals) if load.totals else None,
     )
 
 

@@ -1,17 +1,27 @@
-"""Stored labels and reported downloads. A change of the stored form needs a step in `app/migrations`."""
+"""Stored labels, totals and pulls, and reported downloads. A change of what is stored needs `app/migrations`."""
 
 import json
 from pathlib import Path
+from unittest.mock import MagicMock
 
+import pytest
+
+from app.admin.stored_reports import StoredReports
 from app.cache.layout import Layout, read_whole, write_whole
 from app.content.byte_range import ByteRange
+from app.content.digest import Digest
 from app.content.key import ContentKey
 from app.content.location import FileAtUrl
 from app.content.requester import Requester
 from app.content.source import Content, Stat
+from app.download.wait_cause import WaitCause
 from app.observability.content_labels import Labels
-from app.observability.formats import Label, bytes_per_bit
+from app.observability.formats import BlobDownload, Label, Totals, bytes_per_bit
+from app.observability.metrics import Metrics
 from app.observability.upstream_copies import UpstreamDownloads
+from app.peer_rpc.documents import Load
+from app.pull_tracker.record import Bytes, Pull
+from app.pull_tracker.watch import Pulls
 
 LABELS = [
     Label("image", "reg.test/app:v1", "sha256:a", 1, scope="abcd"),
@@ -60,3 +70,73 @@ def test_reported_download() -> None:
     (received,) = copies.newest_first()
     assert (received.name, received.bitmap) == ("files.test/a", 0b110)
     assert received.content == "89f1d4a964e2692ae74d5aca131b2c0b"
+
+
+DIGEST = f"sha256:{'a' * 64}"
+TOTALS = {"since": 1, "delivered": 20, "upstream": 3, "bypassed": 4, "unused_prepared": 5}
+PULL = {
+    "image": "reg.test/app:v1",
+    "registry": "reg.test",
+    "digest": DIGEST,
+    "state": "failed",
+    "error": "error",
+    "began_at": 1.5,
+    "seconds": 2.5,
+    "last_byte_seconds": 0.5,
+    "bytes": [1, 2, 3, 4, 5, 6, 7],
+    "waited_for": ["peer", "b"],
+    "waited_seconds": 0.25,
+    "is_before_peerd": True,
+    "is_excluded": False,
+    "snapshotter": "stargz",
+}
+PULLS = {"pulls": [PULL], "prepared_at": {DIGEST: 8.5}, "downloads": [{"blob": "b", "size": 1, "received": 2, "at": 3}]}
+
+
+class Process:
+    """A process that has served 100 bytes, and may show no image's name."""
+
+    def __init__(self, folder: Path) -> None:
+        self.pulls = Pulls(MagicMock(), Metrics("a"), is_first_run=False)
+        self.downloads = UpstreamDownloads("auto")
+        load = Load(0, 0, 100, 0, 0, 0, 0, 0, 0)
+        self.reports = StoredReports(Layout(folder), lambda: load, self.pulls, self.downloads, lambda _: set())
+
+
+async def test_totals_and_pulls_are_read_and_written_without_private_names(tmp_path: Path) -> None:
+    write_whole(tmp_path / "v2/totals.json", json.dumps(TOTALS))
+    write_whole(tmp_path / "v2/pulls.json", json.dumps(PULLS))
+    process = Process(tmp_path)
+    async with process.reports.stored():
+        assert process.reports.totals() == Totals(since=1, delivered=120, upstream=3, bypassed=4, unused_prepared=5)
+        assert process.downloads.of_registries() == (BlobDownload("b", size=1, received=2, at=3),)
+        assert process.pulls.records() == [
+            Pull(
+                image="reg.test/app:v1",
+                registry="reg.test",
+                digest=Digest.parse(DIGEST),
+                state="failed",
+                error="error",
+                began_at=1.5,
+                seconds=2.5,
+                last_byte_seconds=0.5,
+                bytes=Bytes(present=1, prepared=2, cache=3, peer=4, upstream=5, bypassed=6, lazy=7),
+                waited_for=WaitCause("peer", "b"),
+                waited_seconds=0.25,
+                is_before_peerd=True,
+                snapshotter="stargz",
+            )
+        ]
+    assert json.loads(read_whole(tmp_path / "v2/totals.json")) == TOTALS | {"delivered": 120}
+    assert json.loads(read_whole(tmp_path / "v2/pulls.json")) == PULLS | {"pulls": [PULL | {"image": ""}]}
+
+
+async def test_files_that_cannot_be_used_cost_only_their_figures(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    (tmp_path / "v2/pulls.json").mkdir(parents=True)  # It can be neither read nor replaced.
+    (tmp_path / "v2/totals.json").write_text(json.dumps(TOTALS)[:20])
+    async with Process(tmp_path).reports.stored():
+        pass
+    assert json.loads(read_whole(tmp_path / "v2/totals.json"))["delivered"] == 100
+    assert "could not save" in caplog.text

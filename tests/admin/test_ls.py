@@ -190,8 +190,9 @@ def test_savings_are_those_of_all_nodes_that_answer(blob_store: BlobStore, tmp_p
         assert json.loads(peerd(first, "status", "--cluster", "--json").stdout)["saved_share"] is None
         for _ in range(4):
             get(second, f"/blobs/{url}")
-        assert peerd(first, "status", "--cluster").stdout.splitlines() == [
-            "nodes          2, totals since each peerd started",
+        scope, *lines = peerd(first, "status", "--cluster").stdout.splitlines()
+        assert re.match(r"nodes +2, since \d{4}-\d\d-\d\d \d\d:\d\d UTC", scope)
+        assert lines == [
             "to clients     4.0 MiB",
             "from upstream  1.0 MiB",
             "saved          75.0 %",
@@ -199,3 +200,26 @@ def test_savings_are_those_of_all_nodes_that_answer(blob_store: BlobStore, tmp_p
             "",
             "ok       findings: none on 2 nodes",
         ]
+
+
+def test_totals_survive_a_restart_and_a_kill_but_counters_start_again(blob_store: BlobStore, tmp_path: Path) -> None:
+    url, _ = blob_store.publish("totals", MIB)
+    with running_alone(tmp_path) as node:
+
+        def savings() -> dict[str, Any]:
+            found: dict[str, Any] = json.loads(node.ask("/api/v1/savings").body)
+            return found
+
+        since = savings()["totals"]["nodes"][0]["since"]
+        get(node, f"/blobs/{url}")
+        node.program.end()
+        node.program.start_again()
+        assert savings()["delivered_bytes"] == node.metric("peerd_delivered_bytes_total") == 0
+        get(node, f"/blobs/{url}")
+        saved = tmp_path / "node-1/v2/totals.json"
+        node.program.wait_until(lambda: f'"delivered": {2 * MIB}' in saved.read_text(), "saving the totals")
+        node.program.send(signal.SIGKILL)
+        node.program.end()
+        node.program.start_again()
+        (totals,) = savings()["totals"]["nodes"]
+        assert (totals["since"], totals["delivered_bytes"], totals["upstream_bytes"]) == (since, 2 * MIB, MIB)

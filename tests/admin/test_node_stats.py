@@ -9,7 +9,7 @@ import pytest
 from app.admin.node_stats import NodeStats
 from app.concurrency.tasks import Tasks
 from app.errors import SourceUnavailable
-from app.observability.formats import BITMAP_BITS_MAX
+from app.observability.formats import BITMAP_BITS_MAX, Totals
 from app.observability.upstream_copies import CONTENTS_REPORTED_MAX, NAME_LENGTH_MAX, Received
 from app.peer_rpc.documents import COUNT_MAX, Load
 from app.swarm.protocol import DOCUMENT_SIZE_MAX
@@ -164,5 +164,13 @@ def test_the_row_before_these_changes_is_valid() -> None:
 
 async def test_savings_name_the_nodes_that_are_not_counted(tasks: Tasks) -> None:
     own = replace(IDLE, served_peer=10, received_upstream=15)
-    savings = await NodeStats(Members({"a": 1, "silent": -1}), tasks=tasks).savings(own)
+    savings = await NodeStats(Members({"a": 1, "silent": -1}), tasks=tasks).savings("me", own, [])
     assert (savings.nodes, savings.unanswered, savings.saved_share) == (2, ["silent"], -0.5)
+
+
+async def test_totals_name_the_members_that_have_sent_none(tasks: Tasks) -> None:
+    own = replace(IDLE, totals=Totals(since=60, delivered=40, upstream=10))
+    stats = NodeStats(Members({"without": 1, "silent": -1}), tasks=tasks)
+    totals = (await stats.savings("me", own, ["me", "without", "silent", "left"])).totals
+    assert [(one.node, one.since.timestamp()) for one in totals.nodes] == [("me", 60)]
+    assert (totals.not_counted, totals.saved_share) == (["left", "silent", "without"], 0.75)

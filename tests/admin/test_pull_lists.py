@@ -14,6 +14,7 @@ from app.download.wait_cause import CPU
 from app.errors import SourceUnavailable
 from app.observability.content_labels import Labels
 from app.observability.formats import Label
+from app.observability.upstream_copies import UpstreamDownloads
 from app.peer_rpc.documents import NodePulls, PullsRequest
 from app.pull_tracker.record import Bytes, Pull
 from tests.admin.other_nodes import FakeOtherNodes
@@ -33,7 +34,7 @@ def lists(consent: str = "auto", *, others: Any = None, first_at: float = 100.0,
         Pull(image=name, registry="r.test", began_at=first_at - place, bytes=Bytes())
         for place, name in enumerate(NAMES)
     ]
-    return PullLists("me", lambda: records, items, others)
+    return PullLists("me", lambda: records, items, UpstreamDownloads(consent), others or FakeOtherNodes())
 
 
 @pytest.mark.parametrize(

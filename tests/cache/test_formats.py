@@ -109,6 +109,8 @@ def test_other_paths() -> None:
         "refusals": "cache/v2/refused",
         "access_lists": "cache/v2/access",
         "labels": "cache/v2/labels.json",
+        "totals": "cache/v2/totals.json",
+        "pulls": "cache/v2/pulls.json",
         "kept": "cache/v2/kept.json",
         "trash": "cache/v2/trash",
     }

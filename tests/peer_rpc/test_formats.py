@@ -21,6 +21,7 @@ from app.content.location import BlobInRegistry, FileAtUrl, HubRequest, Manifest
 from app.content.names import Name, Resolution
 from app.content.reference import FileSelection
 from app.content.requester import Requester
+from app.observability.formats import BlobDownload, Totals
 from app.observability.upstream_copies import Received
 from app.peer_rpc import calls, documents
 from app.peer_rpc.access_reports import PeerReportClient, access_report_route
@@ -121,7 +122,12 @@ DOCUMENTS: list[tuple[Document, dict[str, Any]]] = [
         {"state": "failed", "done": 1, "total": 2, "error": "gone", "brought": [1], "left_out": "layer"},
     ),
     (
-        documents.Load(*range(1, 10), (Received("name", "b" * 32, 200_000, 20, 0b1010, 30),), *range(10, 16)),
+        documents.Load(
+            *range(1, 10),
+            (Received("name", "b" * 32, 200_000, 20, 0b1010, 30),),
+            *range(10, 16),
+            Totals(*range(16, 21)),
+        ),
         {
             "cache_used": 1,
             "cache_quota": 2,
@@ -139,6 +145,7 @@ DOCUMENTS: list[tuple[Document, dict[str, Any]]] = [
             "repeated": 13,
             "unused_prepared": 14,
             "cache_shortfall": 15,
+            "totals": {"since": 16, "delivered": 17, "upstream": 18, "bypassed": 19, "unused_prepared": 20},
         },
     ),
     (
@@ -158,6 +165,12 @@ DOCUMENTS: list[tuple[Document, dict[str, Any]]] = [
             ],
             "unreachable": {"node-2": "silence"},
         },
+    ),
+    (documents.ImageDigest(Digest.parse(f"sha256:{'a' * 64}")), {"digest": f"sha256:{'a' * 64}"}),
+    (documents.BlobIds(("id",)), {"blobs": ["id"]}),
+    (
+        documents.BlobDownloads((BlobDownload("id", 1, 2, 3),)),
+        {"downloads": [{"blob": "id", "size": 1, "received": 2, "at": 3}]},
     ),
     (documents.JobId("1"), {"id": "1"}),
     (documents.ItemsRequest("auto", 5, has_key=True), {"consent": "auto", "limit": 5, "has_key": True}),
@@ -241,6 +254,8 @@ def test_methods_and_paths() -> None:
         "HEALTH": "POST /health Document NodeHealth",
         "ITEMS": "POST /items ItemsRequest NodeItems",
         "PULLS": "POST /pulls PullsRequest NodePulls",
+        "IMAGE_BLOBS": "POST /image-blobs ImageDigest BlobIds",
+        "DOWNLOADS": "POST /downloads BlobIds BlobDownloads",
         "GOALS": "POST /goals GoalQuestion GoalReports",
         "ACCESS": "POST /access AccessLines AccessLines",
         "PAGE": "POST /page KeptScope PageFound",

@@ -4,6 +4,7 @@ import json
 from collections.abc import Callable, Iterator
 from functools import partial
 from pathlib import Path
+from typing import Any
 
 import grpc
 import pytest
@@ -16,6 +17,8 @@ from tests.containerd.holding_proxy import HoldingProxy, holding_proxy
 from tests.containerd.kubelet import pull_image, pulling_image
 from tests.containerd.network import Host
 from tests.containerd.releases import containerd_1, containerd_2
+from tests.support.commands import completed
+from tests.support.forked import forked_peerd
 from tests.support.oci import OciImage, image_of, random_layer
 from tests.support.registry import PASSWORD, USER
 
@@ -225,3 +228,53 @@ def test_preparing_ends_with_a_cancelled_pull_and_begins_again_with_the_next(fle
     assert hold.asked_by <= {first.host.address}
     pull(second, name)
     wait_for_state(follower, image, "ready")
+
+
+def ask(machine: Machine, *words: str) -> str:
+    """The output of a command that can read the node's key, as in its pod."""
+    key = machine.cache_dir.parents[1] / "certs" / f"{machine.node.name}.key"
+    return completed(machine.host.command("env", f"PEERD_TLS_KEY={key}", forked_peerd(), *words), timeout=120).stdout
+
+
+def restart(fleet: Fleet) -> None:
+    for machine in fleet.machines:
+        machine.node.program.end()
+        machine.node.program.start_again()
+    fleet.wait_until_advertised()
+
+
+def test_an_operator_s_questions_after_a_rollout_and_a_restart(fleet: Fleet) -> None:
+    first, second, late, *_ = fleet.machines
+    image, _snapshot = update_of("asked", 2 * MIB)
+    name = fleet.registry.publish(image, "app", "asked")
+    new_bytes = sum(len(image.blobs[layer]) for layer in image.layers[1:])
+
+    def rollout() -> dict[str, Any]:
+        listed: dict[str, Any] = json.loads(ask(first, "pulls", "--cluster", "--json", name))
+        return listed
+
+    def totals() -> dict[str, Any]:
+        found: dict[str, Any] = json.loads(first.node.ask("/api/v1/savings").body)["totals"]
+        return found
+
+    pull(first, name)
+    for machine in fleet.machines[1:]:
+        wait_for_state(machine, image, "ready")
+    pull(second, name)
+    first.node.program.wait_until(lambda: rollout()["rollout"]["complete_nodes"] == 2, "with both pulls")
+    before = totals()
+
+    restart(fleet)
+    first.node.program.wait_until(lambda: totals() == before, "with the same totals")
+    assert late.node.metric("peerd_delivered_bytes_total") == 0
+    pull(late, name)
+    first.node.program.wait_until(lambda: rollout()["rollout"]["complete_nodes"] == 3, "with all three pulls")
+    listed = rollout()
+    assert [one["bytes"]["prepared"] for one in listed["pulls"]] == [new_bytes, new_bytes, 0]
+    assert totals()["delivered_bytes"] - before["delivered_bytes"] == pytest.approx(new_bytes, abs=10_000)
+    assert before["unused_prepared_bytes"] - totals()["unused_prepared_bytes"] == new_bytes
+    sent = sum(fleet.registry.sent_of(str(layer)) for layer in image.layers[1:])
+    assert listed["rollout"]["copies"]["registry_bytes"] == pytest.approx(sent, abs=2000)
+    summary = ask(first, "pulls", "--cluster", name).splitlines()
+    assert summary[1] == "nodes     3 complete, 2 without a pull"
+    assert summary[4].startswith("copies    1.00 (2.1 MiB from the registry)")

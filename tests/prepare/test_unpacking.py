@@ -110,7 +110,9 @@ def containerd(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Cont
 
 
 @asynccontextmanager
-async def running(containerd: Containerd, folder: Path, reserve: int = RESERVE) -> AsyncIterator[Node]:
+async def running(
+    containerd: Containerd, folder: Path, reserve: int = RESERVE, on_written: Any = lambda _: None
+) -> AsyncIterator[Node]:
     options = {"node_name": "a", "containerd_socket": str(containerd.socket), "cache_min_free": str(reserve)}
     options["containerd_config"] = str(folder / "config.toml")
     images, advertisements = Images(), Advertisements("a", None, NO_LISTENER)
@@ -132,7 +134,7 @@ async def running(containerd: Containerd, folder: Path, reserve: int = RESERVE) 
             is_pulled=lambda _: False,
             has_clients=lambda: images.has_clients,
             pulling_since=lambda: math.inf,
-            on_written=lambda _: None,
+            on_written=on_written,
         )
         tasks.create_task(unpacker.inherit(), name="inherited leases")
         tasks.create_task(unpacker.run(), name="leases")
@@ -388,3 +390,25 @@ async def test_another_snapshotter_is_left_alone(containerd: Containerd, tmp_pat
         with pytest.raises(Unsuitable, match=r"snapshotter\.v1\.native, and peerd unpacks only for the snapshotter"):
             await node.unpacker.unpack(*node.images.add(build_image()))
     assert not leases(containerd)
+
+
+async def test_layer_that_is_committed_while_a_pull_overtakes_counts_as_prepared(
+    containerd: Containerd, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    write, is_committed, written = unpacking.Snapshots.write, asyncio.Event(), []
+
+    async def write_with_late_response(*arguments: Any) -> bool:
+        is_new = await write(*arguments)
+        is_committed.set()
+        await asyncio.sleep(0.5)
+        return is_new
+
+    monkeypatch.setattr(unpacking.Snapshots, "write", write_with_late_response)
+    containerd.start()
+    async with running(containerd, tmp_path, on_written=written.append) as node:
+        image = build_image(seed=1)
+        work = asyncio.create_task(node.unpacker.unpack(*node.images.add(image)))
+        await is_committed.wait()
+        work.cancel()
+        await asyncio.wait([work])
+        assert [one.digest for one in written] == [image.layers[0]]

@@ -1,9 +1,12 @@
 """`peerd pulls`: lists containerd's pulls on a node or in the cluster."""
 
+from collections.abc import Iterator
+
 import click
+from click.core import ParameterSource
 from rich.table import Table
 
-from app.api.models import Pull, PullList
+from app.api.models import Pull, PullList, Rollout, RolloutCopies
 from app.api_client import api
 from app.api_client.node import NodeClient, recognise
 from app.cli.node_option import json_option, keyed_node_option
@@ -18,12 +21,14 @@ from app.cli.texts import (
     new_table,
     seconds_text,
 )
+from app.doctor.finding import counted
 from app.errors import Unobtainable
 
 _MISSING = {
     "no_answer": "no answer",
     "truncated": "only its latest pulls are included",
 }
+_ROWS_BELOW_SUMMARY = 10
 _SOURCES = {"present": "there already", "peer": "peers"}
 _WAITS = {"upstream": "the registry", "disk": "the cache's disk", "containerd": "containerd (disk, unpacking)"}
 
@@ -33,7 +38,7 @@ _WAITS = {"upstream": "the registry", "disk": "the cache's disk", "containerd": 
     short_help="List pulls, how long they took, and why.",
     examples={
         "peerd pulls": "list the pulls on this node",
-        "peerd pulls --cluster ghcr.io/org/app:v2": "show a rollout on all nodes",
+        "peerd pulls --cluster ghcr.io/org/app:v2": "summarize a rollout, and list its pulls",
         "peerd pulls --cluster --json | jq '.pulls[] | select(.seconds > 30)'": "find slow pulls in a script",
     },
 )
@@ -48,10 +53,15 @@ def command(
     """List containerd's recent pulls, newest first: their duration, their sources, and what they mostly waited for.
 
     IMAGE is a name, without a tag for all its tags, or the beginning of a digest. Private images have their names only
-    if this command can read the node's --tls-key, as it can in the node's pod. With --cluster, the exit code is 1 if a
-    node did not respond.
+    if this command can read the node's --tls-key, as it can in the node's pod.
+
+    With --cluster and IMAGE, a summary of the newest version comes first: nodes, median, slowest, copies and failures.
+    Only ten pulls follow it, unless you give --limit. With --cluster, the exit code is 1 if a node did not respond.
     """
     recognise(node)
+    has_limit = click.get_current_context().get_parameter_source("limit") is not ParameterSource.DEFAULT
+    if cluster and image and not (as_json or has_limit):
+        limit = _ROWS_BELOW_SUMMARY
     listed = api.pulls(node, all_nodes=cluster, limit=limit, image=image or None, key=key)
     if as_json:
         click.echo(json_text(listed.model_dump(mode="json")))
@@ -69,9 +79,49 @@ def command(
 
 
 def _show(listed: PullList, *, is_cluster: bool) -> None:
+    if is_cluster and listed.rollout:
+        for heading, text in _summary(listed.rollout, listed):
+            click.echo(f"{heading:<10}{name_text(text)}")
+        click.echo()
     new_console().print(_table(listed, is_cluster=is_cluster) if listed.pulls else "No pulls.")
     for one in listed.missing:
         click.echo(f"unknown  {names_text(one.names, one.count)}: {_MISSING[one.reason]}")
+
+
+def _summary(rollout: Rollout, listed: PullList) -> Iterator[tuple[str, str]]:
+    """Yield the heading and the text of each line of a rollout's summary."""
+    age = seconds_text(max(0.0, (listed.now - rollout.started_at).total_seconds()))
+    name = (
+        f"{rollout.image} ({rollout.digest})" if rollout.image and rollout.digest else rollout.image or rollout.digest
+    )
+    yield "image", f"{name}, first pulled {age} ago"
+    failed = sum(len(one.nodes) for one in rollout.failures)
+    others = {
+        "running": rollout.running_nodes,
+        "failed": failed,
+        "unknown": rollout.nodes - rollout.complete_nodes - rollout.running_nodes - failed,
+        "without a pull": listed.nodes - rollout.nodes,
+        "did not answer": sum(one.count for one in listed.missing if one.reason == "no_answer"),
+    }
+    counts = [f"{rollout.complete_nodes} complete", *(f"{count} {state}" for state, count in others.items() if count)]
+    yield "nodes", ", ".join(counts)
+    if rollout.median_seconds is not None and (slowest := rollout.slowest):
+        yield "median", seconds_text(rollout.median_seconds)
+        cause = f", mostly waited for {_wait(slowest)}" if slowest.waited_for else ""
+        yield "slowest", f"{seconds_text(slowest.seconds)} on {slowest.node}{cause}"
+    yield "copies", _copies(rollout.copies)
+    retried = ", all retried" if not rollout.failures else ""
+    yield "failures", counted(rollout.failed_pulls, "pull") + retried if rollout.failed_pulls else "none"
+    for one in rollout.failures:
+        yield "", f"{names_text(one.nodes, len(one.nodes))}: {one.error or 'see the events of the pod'}"
+
+
+def _copies(copies: RolloutCopies | None) -> str:
+    if copies is None:
+        return "unknown, because no node has the manifest"
+    bypassed = f", of which {bytes_text(copies.bypassed_bytes)} bypassed peerd" if copies.bypassed_bytes else ""
+    scope = "" if copies.complete else "; some nodes are not counted"
+    return f"{copies.count:.2f} ({bytes_text(copies.registry_bytes)} from the registry{bypassed}){scope}"
 
 
 def _table(listed: PullList, *, is_cluster: bool) -> Table:

@@ -6,13 +6,13 @@ from datetime import UTC, datetime
 import click
 from rich.table import Table
 
-from app.api.models import MemberList, Report, Savings, Status, TransferList
+from app.api.models import ClusterTotals, MemberList, Report, Savings, Status, TransferList
 from app.api_client import api
 from app.api_client.node import NodeClient, recognise
 from app.cli.findings import show_report
 from app.cli.node_option import json_option, node_option
 from app.cli.options import ExampleCommand
-from app.cli.texts import bytes_text, name_text, new_console, new_table, seconds_text, share_text
+from app.cli.texts import bytes_text, name_text, names_text, new_console, new_table, seconds_text, share_text
 from app.doctor.finding import counted
 from app.errors import Unobtainable
 
@@ -55,24 +55,33 @@ def _show_cluster(savings: Savings, report: Report, *, as_json: bool) -> None:
     if as_json:
         click.echo(json.dumps({**savings.model_dump(mode="json"), "report": report.model_dump(mode="json")}, indent=2))
     else:
-        delivered = savings.delivered_bytes
-        saved = delivered - savings.upstream_bytes
-        share = share_text(saved, delivered) if saved >= 0 else "nothing: clients have read less than that"
-        click.echo(
-            f"nodes          {savings.nodes}, totals since each peerd started\n"
-            f"to clients     {bytes_text(delivered)}\n"
-            f"from upstream  {bytes_text(savings.upstream_bytes)}\n"
-            f"saved          {share}\n"
-            f"bypassed       {bytes_text(savings.bypassed_bytes)}"
-        )
-        if savings.unused_prepared_bytes:
-            click.echo(
-                f"unused         {bytes_text(savings.unused_prepared_bytes)}, prepared for pulls that have not come"
-            )
+        _show_totals(savings.totals)
         click.echo()
         show_report(report, names_nodes=True)
     if savings.unanswered:
-        raise Unobtainable(f"these nodes did not answer, and are not counted: {', '.join(savings.unanswered)}")
+        silent = names_text(savings.unanswered, len(savings.unanswered))
+        raise Unobtainable(f"these nodes did not answer, and are not counted: {silent}")
+
+
+def _show_totals(totals: ClusterTotals) -> None:
+    delivered = totals.delivered_bytes
+    saved = delivered - totals.upstream_bytes
+    share = share_text(saved, delivered) if saved >= 0 else "nothing: clients have read less than that"
+    starts = sorted(one.since for one in totals.nodes)
+    first, last = (f"{start:%Y-%m-%d %H:%M} UTC" for start in (starts[0], starts[-1]))
+    click.echo(
+        f"nodes          {len(starts)}, since {first}" + ("" if last == first else f" (the newest since {last})")
+    )
+    if absent := totals.not_counted:
+        click.echo(f"not counted    {names_text(absent, len(absent))}")
+    click.echo(
+        f"to clients     {bytes_text(delivered)}\n"
+        f"from upstream  {bytes_text(totals.upstream_bytes)}\n"
+        f"saved          {share}\n"
+        f"bypassed       {bytes_text(totals.bypassed_bytes)}"
+    )
+    if totals.unused_prepared_bytes:
+        click.echo(f"unused         {bytes_text(totals.unused_prepared_bytes)}, prepared for pulls that have not come")
 
 
 def _node_table(status: Status) -> Table:

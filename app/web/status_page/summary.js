@@ -60,12 +60,13 @@ function stateOf(counts, report, alone) {
 
 // Only members that have responded to the node's last poll have a `load`.
 function saved(members, notJoined) {
-  const balances = members.filter((member) => member.load).map((member) => member.load.balance);
-  const sum = (name) => balances.reduce((count, balance) => count + balance[name], 0);
+  const totals = members.map((member) => member.load?.totals).filter(Boolean);
+  const sum = (name) => totals.reduce((count, one) => count + one[`${name}_bytes`], 0);
   const [got, upstream, bypassed, unused] = ["delivered", "upstream", "bypassed", "unused_prepared"].map(sum);
   const nodes = members.length + notJoined.length;
-  const scope = balances.length < nodes ? `only ${balances.length} of ${nodes} nodes` : plural(nodes, "node");
-  setText(byId("saved-scope"), `on ${scope}, since peerd started there`);
+  const scope = totals.length < nodes ? `only ${totals.length} of ${nodes} nodes` : plural(nodes, "node");
+  const [since] = totals.map((one) => one.since).sort();
+  setText(byId("saved-scope"), `on ${scope}${since ? `, since ${since.slice(0, 16).replace("T", " ")} UTC` : ""}`);
   setText(byId("saved"), share(Math.max(0, got - upstream), got));
   const remarks = [
     got + upstream > 0 ? `${bytes(got)} served, ${bytes(upstream)} downloaded from upstream` : "no requests yet",
