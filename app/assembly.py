@@ -312,6 +312,7 @@ async def _build(
         cluster.others,
         pulls=pulls,
         downloads=copies,
+        prepared=preparing.unpacker.unpacked_digests,
         load=partial(load_of, cache, metrics, savings, pulls.served_bytes),
         threads=threads,
         tasks=operation_tasks,

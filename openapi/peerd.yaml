@@ -2814,14 +2814,39 @@ components:
           type: [array, "null"]
           description: With `image`, the nodes that have each of the items; otherwise null.
           items: { $ref: "#/components/schemas/Holders" }
+    NodesByState:
+      type: object
+      description: The names of the nodes that have an image. Each is in the first state that applies.
+      required: [containerd, prepared, cached, partly_cached, manifest_only, unknown]
+      properties:
+        containerd: { type: array, items: { type: string }, description: "containerd has the image." }
+        prepared: { type: array, items: { type: string }, description: "peerd has unpacked it for a pull that has not come." }
+        cached: { type: array, items: { type: string }, description: "peerd can serve all of it, but containerd does not have the image." }
+        partly_cached: { type: array, items: { type: string }, description: "peerd can serve some of its blobs." }
+        manifest_only: { type: array, items: { type: string }, description: "peerd has only its index or manifests." }
+        unknown: { type: array, items: { type: string }, description: "The node has some of it, and has not said in which state." }
+
+    StateCounts:
+      type: object
+      description: The numbers of nodes that have an image. Each is in the first state that applies.
+      required: [containerd, prepared, cached, partly_cached, manifest_only, unknown]
+      properties:
+        containerd: { type: integer, minimum: 0, description: "containerd has the image." }
+        prepared: { type: integer, minimum: 0, description: "peerd has unpacked it for a pull that has not come." }
+        cached: { type: integer, minimum: 0, description: "peerd can serve all of it, but containerd does not have the image." }
+        partly_cached: { type: integer, minimum: 0, description: "peerd can serve some of its blobs." }
+        manifest_only: { type: integer, minimum: 0, description: "peerd has only its index or manifests." }
+        unknown: { type: integer, minimum: 0, description: "The node has some of it, and has not said in which state." }
+
     Holders:
       type: object
-      description: The nodes that have an image.
-      required: [id, complete, partial]
+      description: The nodes that have an image. `complete` and `partial` say how much of it they can serve to peers.
+      required: [id, complete, partial, states]
       properties:
         id: { type: string, description: The item's `id`. }
         complete: { type: array, items: { type: string }, description: The names of the nodes that have all of it. }
         partial: { type: array, items: { type: string }, description: The names of the nodes that have a part of it. }
+        states: { $ref: "#/components/schemas/NodesByState" }
     Item:
       type: object
       description: An image with its layers, a file, a model with its files, or a blob of no known image.
@@ -2845,6 +2870,10 @@ components:
         nodes: { type: integer, minimum: 1, description: Number of nodes that have any of it. }
         complete_nodes: { type: integer, minimum: 0, description: Number of nodes that have all of it. }
         last_read_at: { type: [string, "null"], format: date-time, description: "Last read of any part, in UTC; null if there was none since the start." }
+        states:
+          description: For an image, how many nodes have it in each state; otherwise null.
+          default: null
+          oneOf: [{ $ref: "#/components/schemas/StateCounts" }, { type: "null" }]
     MissingNodes:
       type: object
       description: Members whose content is missing from a list for the same reason.

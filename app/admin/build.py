@@ -43,6 +43,7 @@ class Operations:
         *,
         pulls: Pulls,
         downloads: UpstreamDownloads,
+        prepared: Callable[[], set[str]],
         load: Callable[[], Load],
         threads: Threads,
         tasks: Tasks,
@@ -68,6 +69,7 @@ class Operations:
             access_control.labels,
             access_control.records,
             threads=threads,
+            prepared=prepared,
             trusts_nodes=settings.tls is not None,
         )
         store.follow(self.items.changed)

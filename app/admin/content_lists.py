@@ -18,7 +18,7 @@ from typing import Literal
 
 from app.access.records.local import LocalRecords
 from app.access.rules.policy import Mode
-from app.api.models import Holders, Item, ItemList, MissingNodes
+from app.api.models import Holders, Item, ItemList, MissingNodes, NodesByState, StateCounts
 from app.cache.chunk_cache import ChunkCache
 from app.concurrency.single_flight import SingleFlight
 from app.concurrency.threads import Threads
@@ -67,6 +67,7 @@ MISSING_NAMES_MAX = 10
 
 Kind = Literal["image", "file", "model", "blob"]
 Reason = Literal["no_answer", "truncated"]
+_STATES = tuple(StateCounts.model_fields)
 _ByNode = Mapping[str, Sequence[Item]]
 
 
@@ -112,7 +113,8 @@ class Items:
     """Lists the images, models, files and blobs that this node has.
 
     The caller must pass each change of `store` to `changed`. `trusts_nodes` says whether other nodes are authenticated,
-    and so may ask for the names of private images.
+    and so may ask for the names of private images. `prepared` returns the digests of the images that are unpacked ahead
+    of a pull.
     """
 
     def __init__(
@@ -123,6 +125,7 @@ class Items:
         records: LocalRecords,
         *,
         threads: Threads,
+        prepared: Callable[[], set[str]] = set,
         trusts_nodes: bool = False,
     ) -> None:
         self.consent = labels.consent
@@ -132,6 +135,7 @@ class Items:
         self._labels = labels
         self._records = records
         self._threads = threads
+        self._prepared = prepared
         self._containerd_tags: dict[str, Digest] = {}
         self._manifests: dict[str, _ManifestSizes] = {}
         self._listing = asyncio.Lock()
@@ -163,7 +167,7 @@ class Items:
         """Return the list that another node has requested, with only the names that both nodes allow clients to see."""
         has_key = request.has_key and self.trusts_nodes
         labels = self._known_labels(has_key=True) if has_key else self._labels_for(request.consent)
-        return await self._list(labels, min(request.limit, NODE_ITEMS_MAX))
+        return await self._list(labels, min(request.limit, NODE_ITEMS_MAX), only_images=request.only_images)
 
     def shown_names(self, names: set[str], consent: str | None = None) -> set[str]:
         """Return the subset of the image names in `names` that clients may see.
@@ -233,11 +237,14 @@ class Items:
     def _is_private(self, label: Label) -> bool:
         return label.scope is not None and self._records.get(Name(label.scope)).is_private
 
-    async def _list(self, labels: Sequence[Label], limit: int) -> NodeItems:
+    async def _list(self, labels: Sequence[Label], limit: int, *, only_images: bool = False) -> NodeItems:
         async with self._listing:  # One list at a time, so that many lists do not starve other requests.
             held = await self._described()
             manifests = await self._read_manifests(content for content, one in held.items() if one.kind == "manifest")
-            return await asyncio.to_thread(_listed, held, labels, manifests, limit)
+            unpacked = dict.fromkeys(self._prepared(), "prepared") | dict.fromkeys(
+                self.containerd_names(), "containerd"
+            )
+            return await asyncio.to_thread(_listed, held, labels, manifests, unpacked, limit, only_images=only_images)
 
     async def _described(self) -> dict[str, _LocalContent]:
         """Return the content of which this node has bytes, by content ID. The cached responses of hubs are left out."""
@@ -292,18 +299,28 @@ class Items:
 
 
 def _listed(
-    held: Mapping[str, _LocalContent], labels: Sequence[Label], manifests: Mapping[str, _ManifestSizes], limit: int
+    held: Mapping[str, _LocalContent],
+    labels: Sequence[Label],
+    manifests: Mapping[str, _ManifestSizes],
+    unpacked: Mapping[str, str],
+    limit: int,
+    *,
+    only_images: bool,
 ) -> NodeItems:
+    """Return a node's list. `unpacked` has the state of each image that is in containerd or prepared, by digest."""
     groups = list(_groups(labels, manifests))
     grouped = {part for group in groups for part in group.parts}
     single = [content for content in held if content not in grouped]
+    if only_images:
+        groups = [group for group in groups if group.kind == "image"]
+        single = []
     for content in heapq.nlargest(limit, single, key=lambda content: held[content].last_read or 0.0):
         kind: Kind = "file" if held[content].kind == "file" else "blob"
         groups.append(_Group(kind, None, content, {content: held[content].size}))
     found = [(group, parts) for group in groups if (parts := [held[one] for one in group.parts if one in held])]
     found.sort(key=lambda pair: -_last_read(pair[1]))
     ends = {one[-PART_DIGITS:]: None for group, _ in found[:limit] for one in group.parts if one != group.id}
-    items = [_item(*pair) for pair in found[:limit]]
+    items = [_item(group, parts, unpacked.get(group.id)) for group, parts in found[:limit]]
     total = len(found) + max(0, len(single) - limit)
     return NodeItems(items=items, total=total, parts=list(ends)[: limit * PARTS_PER_ITEM])
 
@@ -353,10 +370,14 @@ def _last_read(held: Iterable[_LocalContent]) -> float:
     return max(one.last_read or 0.0 for one in held)
 
 
-def _item(group: _Group, held: Sequence[_LocalContent]) -> Item:
+def _item(group: _Group, held: Sequence[_LocalContent], state: str | None) -> Item:
     size = sum(group.parts.values()) if group.has_size else None
     count = sum(one.count for one in held)
     read = _last_read(held)
+    if state is None and count == size:
+        state = "cached"
+    elif state is None:
+        state = "manifest_only" if all(one.kind == "manifest" for one in held) else "partly_cached"
     return Item(
         kind=group.kind,
         name=group.name,
@@ -367,7 +388,19 @@ def _item(group: _Group, held: Sequence[_LocalContent]) -> Item:
         nodes=1,
         complete_nodes=1 if count == size else 0,
         last_read_at=datetime.fromtimestamp(read, UTC) if read else None,
+        states=_state_counts([state]) if group.kind == "image" else None,
     )
+
+
+def _state_counts(states: Sequence[str]) -> StateCounts:
+    return StateCounts(**{state: states.count(state) for state in _STATES})
+
+
+def _state_of(item: Item) -> str:
+    """Return the state of an image on the one node that has listed `item`."""
+    if item.kind != "image":  # The node has the manifest's bytes, but cannot read them as a manifest.
+        return "manifest_only"
+    return next((state for state in _STATES if item.states and getattr(item.states, state)), "unknown")
 
 
 class ItemLists:
@@ -380,7 +413,7 @@ class ItemLists:
         self._me = me
         self._own = own
         self._others = others
-        self._asking: SingleFlight[bool, tuple[ItemList, _ByNode]] = SingleFlight()
+        self._asking: SingleFlight[tuple[bool, bool], tuple[ItemList, _ByNode]] = SingleFlight()
 
     async def for_client(
         self, limit: int, expected: Sequence[str] | None, image: str | None = None, *, has_key: bool = False
@@ -396,16 +429,22 @@ class ItemLists:
             listed = ItemList(items=own.items, total=own.total, nodes=1, missing=[])
             by_node: _ByNode = {self._me: own.items}
         else:
-            listed, by_node = await self._asking.ask(has_key, partial(self._ask_all, expected, has_key=has_key))
+            listed, by_node = await self._ask_once(expected, has_key=has_key, only_images=False)
+            if image is not None and any(one.reason == "truncated" for one in listed.missing):
+                listed, by_node = await self._ask_once(expected, has_key=has_key, only_images=True)
         if image is None:
             return listed.model_copy(update={"items": listed.items[:limit]})
         items = [one for one in listed.items if one.kind == "image" and is_image(image, one.name, one.id)]
         holders = _holders(items[:limit], by_node)
         return listed.model_copy(update={"items": items[:limit], "total": len(items), "holders": holders})
 
-    async def _ask_all(self, expected: Sequence[str], *, has_key: bool) -> tuple[ItemList, _ByNode]:
+    async def _ask_once(self, expected: Sequence[str], *, has_key: bool, only_images: bool) -> tuple[ItemList, _ByNode]:
+        ask = partial(self._ask_all, expected, has_key=has_key, only_images=only_images)
+        return await self._asking.ask((has_key, only_images), ask)
+
+    async def _ask_all(self, expected: Sequence[str], *, has_key: bool, only_images: bool) -> tuple[ItemList, _ByNode]:
         names = self._others.live()
-        request = ItemsRequest(self._own.consent, max(1, CLUSTER_ITEMS_MAX // (len(names) + 1)), has_key)
+        request = ItemsRequest(self._own.consent, max(1, CLUSTER_ITEMS_MAX // (len(names) + 1)), has_key, only_images)
         own = await self._own.for_client(CLUSTER_ITEMS_MAX, has_key=has_key)
         by_node = {self._me: own.items}
         parts = set(own.parts)
@@ -438,11 +477,15 @@ def missing_nodes(reasons: Mapping[str, Reason]) -> list[MissingNodes]:
 
 
 def _holders(items: Iterable[Item], by_node: _ByNode) -> list[Holders]:
-    holders = {item.id: Holders(id=item.id, complete=[], partial=[]) for item in items}
+    holders = {
+        item.id: Holders(id=item.id, complete=[], partial=[], states=NodesByState(**{state: [] for state in _STATES}))
+        for item in items
+    }
     for node, held in sorted(by_node.items()):
         for item in {item.id: item for item in held if item.id in holders}.values():
             found = holders[item.id]
             (found.complete if item.held_bytes == item.size_bytes else found.partial).append(node)
+            getattr(found.states, _state_of(item)).append(node)
     return list(holders.values())
 
 
@@ -487,4 +530,8 @@ def _total(copies: Sequence[Item]) -> Item:
     size_min = max(item.size_bytes or 0 for item in copies) if best.kind == "model" else 0
     complete = [item for item in copies if size_min <= item.held_bytes == item.size_bytes]
     last_read_at = max((item.last_read_at for item in copies if item.last_read_at), default=None)
-    return best.model_copy(update={"nodes": len(copies), "complete_nodes": len(complete), "last_read_at": last_read_at})
+    is_image_somewhere = any(item.kind == "image" for item in copies)
+    states = _state_counts([_state_of(item) for item in copies]) if is_image_somewhere else None
+    return best.model_copy(
+        update={"nodes": len(copies), "complete_nodes": len(complete), "last_read_at": last_read_at, "states": states}
+    )

@@ -207,13 +207,42 @@ class GoalRemark(BaseModel):
     names: Annotated[list[str], Field(description="The first ten of them.")]
 
 
+class NodesByState(BaseModel):
+    """The names of the nodes that have an image. Each is in the first state that applies."""
+
+    model_config = ConfigDict(frozen=True)
+    containerd: Annotated[list[str], Field(description="containerd has the image.")]
+    prepared: Annotated[list[str], Field(description="peerd has unpacked it for a pull that has not come.")]
+    cached: Annotated[
+        list[str], Field(description="peerd can serve all of it, but containerd does not have the image.")
+    ]
+    partly_cached: Annotated[list[str], Field(description="peerd can serve some of its blobs.")]
+    manifest_only: Annotated[list[str], Field(description="peerd has only its index or manifests.")]
+    unknown: Annotated[list[str], Field(description="The node has some of it, and has not said in which state.")]
+
+
+class StateCounts(BaseModel):
+    """The numbers of nodes that have an image. Each is in the first state that applies."""
+
+    model_config = ConfigDict(frozen=True)
+    containerd: Annotated[int, Field(description="containerd has the image.", ge=0)]
+    prepared: Annotated[int, Field(description="peerd has unpacked it for a pull that has not come.", ge=0)]
+    cached: Annotated[
+        int, Field(description="peerd can serve all of it, but containerd does not have the image.", ge=0)
+    ]
+    partly_cached: Annotated[int, Field(description="peerd can serve some of its blobs.", ge=0)]
+    manifest_only: Annotated[int, Field(description="peerd has only its index or manifests.", ge=0)]
+    unknown: Annotated[int, Field(description="The node has some of it, and has not said in which state.", ge=0)]
+
+
 class Holders(BaseModel):
-    """The nodes that have an image."""
+    """The nodes that have an image. `complete` and `partial` say how much of it they can serve to peers."""
 
     model_config = ConfigDict(frozen=True)
     id: Annotated[str, Field(description="The item's `id`.")]
     complete: Annotated[list[str], Field(description="The names of the nodes that have all of it.")]
     partial: Annotated[list[str], Field(description="The names of the nodes that have a part of it.")]
+    states: NodesByState
 
 
 class Item(BaseModel):
@@ -247,6 +276,9 @@ class Item(BaseModel):
         AwareDatetime | None,
         Field(description="Last read of any part, in UTC; null if there was none since the start."),
     ]
+    states: Annotated[
+        StateCounts | None, Field(description="For an image, how many nodes have it in each state; otherwise null.")
+    ] = None
 
 
 class MissingNodes(BaseModel):

@@ -189,6 +189,10 @@ class Unpacker:
             one.is_complete and (one.target, one.plan.image) == (target, image) for one in self._image_leases
         )
 
+    def unpacked_digests(self) -> set[str]:
+        """Return the digests of the images that are completely unpacked ahead of a pull."""
+        return {str(one.plan.image.digest) for one in self._image_leases if one.is_complete}
+
     def size_of(self, target: UnpackTarget) -> int | None:
         """Return the total size of a target's layer blobs, or None until `unpack` has read the manifest."""
         plan = self._plans.get(target)

@@ -6,7 +6,7 @@ from typing import cast
 
 import pytest
 
-from app.admin.content_lists import CLUSTER_ITEMS_MAX, ItemLists, Items
+from app.admin.content_lists import CLUSTER_ITEMS_MAX, ItemLists, Items, _state_counts
 from app.api.models import Item
 from app.cache.layout import Layout, read_whole, write_whole
 from app.cli.texts import name_text
@@ -174,3 +174,19 @@ async def test_node_with_only_some_files_of_a_model_is_not_complete() -> None:
 
     found = await ItemLists("me", cast("Items", WithWeights()), WithConfiguration()).for_client(10, [])
     assert [(one.size_bytes, one.nodes, one.complete_nodes) for one in found.items] == [(1000, 2, 1)]
+
+
+async def test_node_with_many_files_still_says_that_it_has_an_image() -> None:
+    in_containerd = item("r.test/a:1", held=5).model_copy(update={"states": _state_counts(["containerd"])})
+
+    class Others(FakeOtherNodes):
+        def live(self) -> dict[str, str]:
+            return {"busy": ""}
+
+        async def items(self, _name: str, request: ItemsRequest) -> NodeItems:
+            return listed(in_containerd) if request.only_images else listed(total=5000)
+
+    found = await ItemLists("me", cast("Items", Own()), Others()).for_client(10, [], "r.test/a")
+    (holders,) = found.holders or ()
+    assert (holders.states.containerd, holders.states.unknown, found.missing) == (["busy"], ["me"], [])
+    assert (holders.complete, holders.partial) == (["me"], ["busy"])

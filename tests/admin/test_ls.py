@@ -223,3 +223,21 @@ def test_totals_survive_a_restart_and_a_kill_but_counters_start_again(blob_store
         node.program.start_again()
         (totals,) = savings()["totals"]["nodes"]
         assert (totals["since"], totals["delivered_bytes"], totals["upstream_bytes"]) == (since, 2 * MIB, MIB)
+
+
+def test_states_of_an_image_that_is_found_by_a_part_of_its_name(world: World, tmp_path: Path) -> None:
+    with running_nodes(tmp_path, 2, *world.options, "--consent", "cluster") as (first, second):
+        pull(first, world, "open/app")
+        pull(first, world, "alice/app", ALICE)
+        get(second, "/v2/open/app/manifests/v1?ns=reg.test")
+        found = peerd(second, "ls", "--cluster", "open")
+        assert "Showing reg.test/open/app." in found.stderr
+        assert "0 of 2 in containerd, 1 only cached, 1 only the manifest" in found.stdout
+        assert re.findall(r"app:v1 +(only \D+?) +1 +(node-\d)", found.stdout) == [
+            ("only cached", "node-1"),
+            ("only the manifest", "node-2"),
+        ]
+        for typed, names in (("app", "reg.test/alice/app, reg.test/open/app"), ("reg.test/open", "reg.test/open/app")):
+            found = peerd(second, "ls", "--cluster", typed)
+            assert found.stdout == "No images, files or models.\n"
+            assert f"Type one of these names: {names}." in found.stderr

@@ -128,7 +128,7 @@ def test_slow_registry_and_slow_peer_are_named_on_another_node(fleet: Fleet) -> 
     _, newer, older = output(a, "pulls", "--cluster", f"{REGISTRY_NAME}/rollout")[1].splitlines()[-3:]
     assert re.search(rf"ago +b +{name} .* 2.0 MiB peers, .* there already +peer a, ", newer)
     assert re.search(rf"ago +a +{name} .* 2.0 MiB upstream, .* the registry, ", older)
-    assert re.findall(rf"^(\w) +all +{name} *$", output(b, "ls", "--cluster", name)[1], re.MULTILINE) == ["a", "b"]
+    assert re.search(rf"{name} +in containerd +2 +a, b", output(b, "ls", "--cluster", name)[1])
     assert f"pull of {name}: complete after" in b.node.program.log.read_text()
 
     pull_image(b.containerd.socket, name)

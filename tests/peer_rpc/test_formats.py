@@ -173,7 +173,10 @@ DOCUMENTS: list[tuple[Document, dict[str, Any]]] = [
         {"downloads": [{"blob": "id", "size": 1, "received": 2, "at": 3}]},
     ),
     (documents.JobId("1"), {"id": "1"}),
-    (documents.ItemsRequest("auto", 5, has_key=True), {"consent": "auto", "limit": 5, "has_key": True}),
+    (
+        documents.ItemsRequest("auto", 5, has_key=True),
+        {"consent": "auto", "limit": 5, "has_key": True, "only_images": False},
+    ),
     (
         documents.PullsRequest("auto", 5, "app", has_key=True),
         {"consent": "auto", "limit": 5, "image": "app", "has_key": True},
@@ -193,6 +196,7 @@ DOCUMENTS: list[tuple[Document, dict[str, Any]]] = [
                     "nodes": 4,
                     "complete_nodes": 3,
                     "last_read_at": "2026-01-02T00:00:00Z",
+                    "states": None,
                 }
             ],
             "total": 2,

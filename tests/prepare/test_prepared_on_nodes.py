@@ -1,6 +1,7 @@
 """A private image is prepared on machines with containerd 1.6 and 2, which pull like kubelets."""
 
 import json
+import re
 from collections.abc import Callable, Iterator
 from functools import partial
 from pathlib import Path
@@ -263,6 +264,11 @@ def test_an_operator_s_questions_after_a_rollout_and_a_restart(fleet: Fleet) -> 
     pull(second, name)
     first.node.program.wait_until(lambda: rollout()["rollout"]["complete_nodes"] == 2, "with both pulls")
     before = totals()
+    # The first containerd has discarded the layers, and still has the image.
+    assert re.findall(rf"{name} +(\D+?) +\d +([a-e, ]+?) *$", ask(late, "ls", "--cluster", "app:asked"), re.MULTILINE) == [
+        ("in containerd", "a, b"),
+        ("prepared", "c, d, e"),
+    ]
 
     restart(fleet)
     first.node.program.wait_until(lambda: totals() == before, "with the same totals")

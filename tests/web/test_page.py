@@ -338,9 +338,10 @@ def test_nodes_that_have_an_image(page: Browser, nodes: list[Node], images: Gate
     pull(nodes[2], "where", built)
     assert nodes[0].ask(f"/v2/where/manifests/1?ns={NAME}").correct
     page.fill("#contents-filter", "where")
-    page.wait_for("#contents button", "2 of 3 (+1 partial)")
+    page.wait_for("#contents button", "0 of 3 in containerd, 2 only cached, 1 only the manifest")
     activate(page, "#contents button")
-    page.wait_until(lambda: texts(page, ".holders p") == ["All of it: node-2, node-3", "A part: node-1"], "naming them")
+    expected = ["2 only cached: node-2, node-3", "1 only the manifest: node-1"]
+    page.wait_until(lambda: texts(page, ".holders p") == expected, "naming them")
 
 
 def test_name_of_an_image_that_only_others_have_pulled(page: Browser, nodes: list[Node], images: GatedRegistry) -> None:

@@ -2,13 +2,16 @@
 
 from collections import Counter
 from datetime import UTC, datetime
+from functools import partial
 
 import click
 from rich.table import Table
+from rich.text import Text
 
 from app.api.models import GoalList, Item, ItemList
 from app.api_client import api
 from app.api_client.node import NodeClient, recognise
+from app.cli.image_search import SEARCHED_MAX, search_image
 from app.cli.node_option import json_option, keyed_node_option
 from app.cli.options import ExampleCommand
 from app.cli.texts import (
@@ -25,6 +28,14 @@ from app.cli.texts import (
 )
 from app.errors import Unobtainable
 
+_STATES = {
+    "containerd": "in containerd",
+    "prepared": "prepared",
+    "cached": "only cached",
+    "partly_cached": "partly cached",
+    "manifest_only": "only the manifest",
+    "unknown": "unknown",
+}
 _MISSING = {
     "no_answer": "the list is incomplete, because these nodes did not answer",
     "truncated": "Included only with what was read most recently",
@@ -55,15 +66,22 @@ def command(
 
     A second table shows what the cluster keeps or prepares, if anything; with --json, the key `goals`.
 
-    IMAGE is a name, without a tag for all its tags, or the beginning of a digest. With --cluster, the nodes that have
-    it are named; with --json, in the key `holders`.
+    IMAGE is a name or a part of it, without a tag for all its tags, or the beginning of a digest. With --cluster, up to
+    ten nodes are named for each state: in containerd, prepared, or only cached. With --json, the key `holders` has all.
 
     Content whose name is unknown or private is listed by its digest or key. Private images in containerd have their
     names if this command can read the node's --tls-key, as it can in the node's pod. With --cluster, nodes that are not
     included are named on standard error, and the exit code is 1 if one did not respond.
     """
     recognise(node)
-    listed = api.items(node, all_nodes=cluster, limit=limit, image=image or None, key=key)
+    ask = partial(api.items, node, all_nodes=cluster, key=key)
+    listed = ask(limit=limit, image=image or None)
+
+    def names() -> list[str | None]:
+        return [one.name for one in ask(limit=SEARCHED_MAX).items if one.kind == "image"]
+
+    if image and not listed.items and (found := search_image(image, names)):
+        listed = ask(limit=limit, image=found)
     goals = GoalList(goals=[], unanswered=[], faults=[]) if image else api.goals(node, key=key)
     if as_json:
         more = goals.model_dump(mode="json", include={"goals"}) if goals.goals else {}
@@ -103,14 +121,28 @@ def _show(listed: ItemList, goals: GoalList, *, is_cluster: bool) -> None:
 
 
 def _holders_table(listed: ItemList) -> Table:
-    table = new_table("", "node", "has", "of")
+    table = new_table("", "image", "state", "nodes ", "names")
     table.show_edge = False
     for holders in listed.holders or ():
         names = ", ".join(item.name or item.id for item in listed.items if item.id == holders.id)
-        for share, nodes in (("all", holders.complete), ("part", holders.partial)):
-            for node in nodes:
-                table.add_row(name_text(node), share, name_text(names))
+        by_state = holders.states.model_dump()
+        for state, nodes in by_state.items():
+            if nodes:
+                shown = Text(names_text(nodes, len(nodes)))
+                table.add_row(name_text(names), _STATES[state], str(len(nodes)), shown)
+        if (lacking := listed.nodes - sum(map(len, by_state.values()))) > 0:
+            table.add_row(name_text(names), "not listed" if listed.missing else "absent", str(lacking), "")
     return table
+
+
+def _nodes(item: Item, nodes: int) -> str:
+    """Say how many of the `nodes` have an item: for an image in which state, and otherwise how completely."""
+    if item.states is None:
+        partial_nodes = item.nodes - item.complete_nodes
+        return f"{item.complete_nodes} of {nodes}" + (f" (+{partial_nodes} partial)" if partial_nodes else "")
+    counts = item.states.model_dump(exclude={"containerd"})
+    others = (f"{count} {_STATES[state]}" for state, count in counts.items() if count)
+    return ", ".join([f"{item.states.containerd} of {nodes} in containerd", *others])
 
 
 def _goals_table(goals: GoalList) -> Table:
@@ -129,22 +161,21 @@ def _goals_table(goals: GoalList) -> Table:
 
 
 def _table(listed: ItemList, *, is_cluster: bool) -> Table:
-    table = new_table("", "kind", "name", "size ", "complete ", *(["nodes "] if is_cluster else []), "last read")
+    table = new_table("", "kind", "name", "size ", "complete ", *(["nodes"] if is_cluster else []), "last read")
     table.show_edge = False
     for column in table.columns:
-        column.no_wrap = column.header != "name"
+        column.no_wrap = column.header not in ("name", "nodes")
     now = datetime.now(UTC)
     names = Counter(item.name for item in listed.items)
     for item in listed.items:
         version = f" ({item.id.rpartition(':')[2][:12]})" if names[item.name] > 1 else ""
-        partial = f" (+{item.nodes - item.complete_nodes} partial)" if item.complete_nodes < item.nodes else ""
         read = item.last_read_at
         table.add_row(
             item.kind,
             name_text(f"{item.name}{version}" if item.name else f"{item.id} ({item.source})"),
             "?" if item.size_bytes is None else bytes_text(item.size_bytes),
             _completeness(item),
-            *([f"{item.complete_nodes} of {listed.nodes}{partial}"] if is_cluster else []),
+            *([_nodes(item, listed.nodes)] if is_cluster else []),
             f"{seconds_text(max(0.0, (now - read).total_seconds()))} ago" if read else "-",
         )
     return table

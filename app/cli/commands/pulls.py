@@ -1,6 +1,7 @@
 """`peerd pulls`: lists containerd's pulls on a node or in the cluster."""
 
 from collections.abc import Iterator
+from functools import partial
 
 import click
 from click.core import ParameterSource
@@ -9,6 +10,7 @@ from rich.table import Table
 from app.api.models import Pull, PullList, Rollout, RolloutCopies
 from app.api_client import api
 from app.api_client.node import NodeClient, recognise
+from app.cli.image_search import SEARCHED_MAX, search_image
 from app.cli.node_option import json_option, keyed_node_option
 from app.cli.options import ExampleCommand
 from app.cli.texts import (
@@ -52,8 +54,8 @@ def command(
 ) -> None:
     """List containerd's recent pulls, newest first: their duration, their sources, and what they mostly waited for.
 
-    IMAGE is a name, without a tag for all its tags, or the beginning of a digest. Private images have their names only
-    if this command can read the node's --tls-key, as it can in the node's pod.
+    IMAGE is a name or a part of it, without a tag for all its tags, or the beginning of a digest. Private images have
+    their names only if this command can read the node's --tls-key, as it can in the node's pod.
 
     With --cluster and IMAGE, a summary of the newest version comes first: nodes, median, slowest, copies and failures.
     Only ten pulls follow it, unless you give --limit. With --cluster, the exit code is 1 if a node did not respond.
@@ -62,7 +64,14 @@ def command(
     has_limit = click.get_current_context().get_parameter_source("limit") is not ParameterSource.DEFAULT
     if cluster and image and not (as_json or has_limit):
         limit = _ROWS_BELOW_SUMMARY
-    listed = api.pulls(node, all_nodes=cluster, limit=limit, image=image or None, key=key)
+    ask = partial(api.pulls, node, all_nodes=cluster, key=key)
+    listed = ask(limit=limit, image=image or None)
+
+    def names() -> list[str | None]:
+        return [one.image for one in ask(limit=SEARCHED_MAX, image=None).pulls]
+
+    if image and not listed.pulls and (found := search_image(image, names)):
+        listed = ask(limit=limit, image=found)
     if as_json:
         click.echo(json_text(listed.model_dump(mode="json")))
     else:

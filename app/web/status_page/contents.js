@@ -11,6 +11,14 @@ const PAUSE_MS = 3000;
 // The node builds these lists on request, so the pause grows with their cost.
 const PAUSE_MS_PER_ITEM = 3;
 const PAUSE_MS_PER_NODE = 200;
+const STATES = {
+  containerd: "in containerd",
+  prepared: "prepared",
+  cached: "only cached",
+  partly_cached: "partly cached",
+  manifest_only: "only the manifest",
+  unknown: "unknown",
+};
 const MISSING = { no_answer: "No response from", truncated: "Only the most recently read items of" };
 
 const lists = { cluster: null, node: null };
@@ -43,7 +51,7 @@ async function clusterRound() {
     image && ask(`api/v1/items?all_nodes=true&image=${encodeURIComponent(image.id)}`),
   ]);
   lists.cluster = list;
-  if (image !== null) image.holders = ofImage.holders[0] ?? { complete: [], partial: [] };
+  if (image !== null) image.holders = ofImage.holders[0] ?? { states: {} };
   show();
   return pauseAfter(list);
 }
@@ -118,14 +126,17 @@ function update(element, one, nodes) {
 const completeness = (one) => (one.complete_nodes > 0 ? "100 %" : share(one.held_bytes, one.size_bytes ?? 0));
 
 function nodesText(one, nodes) {
+  if (one.states) {
+    const others = Object.keys(STATES).filter((state) => state !== "containerd" && one.states[state] > 0);
+    return [`${one.states.containerd} of ${nodes} in containerd`, ...others.map((state) => `${one.states[state]} ${STATES[state]}`)].join(", ");
+  }
   const partial = one.nodes - one.complete_nodes;
   return `${one.complete_nodes} of ${nodes}${partial > 0 ? ` (+${partial} partial)` : ""}`;
 }
 
 function updateHolders(element, holders) {
-  const lines =
-    holders === null
-      ? ["Asking the nodes…"]
-      : [`All of it: ${holders.complete.join(", ") || "no node"}`, ...(holders.partial.length > 0 ? [`A part: ${holders.partial.join(", ")}`] : [])];
+  const found = Object.entries(holders?.states ?? {}).filter(([, nodes]) => nodes.length > 0);
+  const lines = found.map(([state, nodes]) => `${nodes.length} ${STATES[state]}: ${nodes.join(", ")}`);
+  if (lines.length === 0) lines.push(holders === null ? "Asking the nodes…" : "No node has it.");
   renew(element.firstElementChild, lines, String, (line) => make("p", {}, line), () => {});
 }
