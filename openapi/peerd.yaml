@@ -1025,6 +1025,7 @@ paths:
                       received: { peer: 64000321, upstream: 3145728 }
                       uploaded: 25165824
                       balance: { delivered: 84447553, repeated: 0, prepared: 0, unused_prepared: 0, upstream: 3145728, bypassed: 0 }
+                      totals: { node: node-a, since: "2025-06-01T09:00:00Z", delivered_bytes: 84447553, upstream_bytes: 3145728, bypassed_bytes: 0, unused_prepared_bytes: 0 }
                   - name: node-b
                     zone: westeurope-2
                     state: alive
@@ -1126,6 +1127,7 @@ paths:
                     nodes: 3
                     complete_nodes: 2
                     last_read_at: "2025-06-01T09:23:45Z"
+                    states: { containerd: 1, prepared: 1, cached: 0, partly_cached: 1, manifest_only: 0, unknown: 0 }
                 total: 1
                 nodes: 3
                 missing:
@@ -1180,6 +1182,7 @@ paths:
                   - { reason: no_answer, count: 1, names: [node-d] }
                 private_names: false
                 now: "2025-06-01T09:25:00Z"
+                rollout: null
         "422": { $ref: "#/components/responses/Unprocessable" }
         "500": { $ref: "#/components/responses/InternalError" }
 

@@ -158,7 +158,7 @@ async def list_members(request: Request) -> models.MemberList:
     node = node_of(request)
     settings = node.settings
     gossip = node.gossip
-    own = _member_load_of(settings.node_name, _own_load(node))
+    own = _member_load_of(settings.node_name, _own_load_with_totals(node))
     if gossip is None:
         alone = models.Member(
             name=settings.node_name,
@@ -200,7 +200,7 @@ async def get_savings(request: Request) -> models.Savings:
     """Return how much traffic from upstream the whole cluster has saved."""
     node = node_of(request)
     members = [member.name for member, _ in node.health.members()]
-    return await node.operations.loads.savings(node.settings.node_name, _own_load(node), members)
+    return await node.operations.loads.savings(node.settings.node_name, _own_load_with_totals(node), members)
 
 
 async def get_findings(request: Request) -> models.Report:
@@ -404,8 +404,11 @@ async def purge_content(
 
 
 def _own_load(node: NodeServices) -> Load:
-    load = load_of(node.cache, node.metrics, node.savings, node.pulls.served_bytes)
-    return replace(load, totals=node.operations.reports.totals())
+    return load_of(node.cache, node.metrics, node.savings, node.pulls.served_bytes)
+
+
+def _own_load_with_totals(node: NodeServices) -> Load:
+    return replace(_own_load(node), totals=node.operations.reports.totals())
 
 
 def _member_load_of(name: str, load: Load) -> models.MemberLoad:

@@ -315,5 +315,6 @@ def test_image_without_a_match_may_be_private(
     listed = example(f"/api/v1/{rows}") | {rows: [], "missing": []}
     listed |= {"holders": [], "total": 0} if command == "ls" else {"private_names": has_key}
     node.answers(f"GET /api/v1/{rows}?all_nodes=false&limit=5&image=app", json.dumps(listed))
+    node.answers(f"GET /api/v1/{rows}?all_nodes=false&limit=10000", json.dumps(listed))
     result = peerd(command, "--node", node.url, "--limit", "5", "app")
     assert (result.exit_code, "Private names are hidden" in result.stderr) == (0, not has_key)

@@ -265,7 +265,9 @@ def test_an_operator_s_questions_after_a_rollout_and_a_restart(fleet: Fleet) -> 
     first.node.program.wait_until(lambda: rollout()["rollout"]["complete_nodes"] == 2, "with both pulls")
     before = totals()
     # The first containerd has discarded the layers, and still has the image.
-    assert re.findall(rf"{name} +(\D+?) +\d +([a-e, ]+?) *$", ask(late, "ls", "--cluster", "app:asked"), re.MULTILINE) == [
+    assert re.findall(
+        rf"{name} +(\D+?) +\d +([a-e, ]+?) *$", ask(late, "ls", "--cluster", "app:asked"), re.MULTILINE
+    ) == [
         ("in containerd", "a, b"),
         ("prepared", "c, d, e"),
     ]
