@@ -67,10 +67,10 @@ def command(
     ask = partial(api.pulls, node, all_nodes=cluster, key=key)
     listed = ask(limit=limit, image=image or None)
 
-    def names() -> list[str | None]:
+    def pulled_names() -> list[str | None]:
         return [one.image for one in ask(limit=SEARCHED_MAX, image=None).pulls]
 
-    if image and not listed.pulls and (found := search_image(image, names)):
+    if image and not listed.pulls and (found := search_image(image, pulled_names)):
         listed = ask(limit=limit, image=found)
     if as_json:
         click.echo(json_text(listed.model_dump(mode="json")))
