@@ -87,7 +87,6 @@ paths:
         - $ref: "#/components/parameters/OciNamespace"
         - $ref: "#/components/parameters/Accept"
         - $ref: "#/components/parameters/CacheControl"
-        - $ref: "#/components/parameters/Prefer"
         - $ref: "#/components/parameters/IfNoneMatch"
         - $ref: "#/components/parameters/IfMatch"
         - $ref: "#/components/parameters/Authorization"
@@ -156,7 +155,6 @@ paths:
                     size: 386
                     platform: { architecture: amd64, os: linux }
         "304": { $ref: "#/components/responses/NotModified" }
-        "307": { $ref: "#/components/responses/AtRegistry" }
         "400": { $ref: "#/components/responses/OciBadRequest" }
         "401": { $ref: "#/components/responses/OciUnauthorized" }
         "403": { $ref: "#/components/responses/OciDenied" }
@@ -177,7 +175,6 @@ paths:
           description: The manifest exists. `Content-Type` is its media type.
           headers: *manifest_headers
         "304": { $ref: "#/components/responses/NotModified" }
-        "307": { $ref: "#/components/responses/AtRegistry" }
         "400": { $ref: "#/components/responses/OciBadRequest" }
         "401": { $ref: "#/components/responses/OciUnauthorized" }
         "403": { $ref: "#/components/responses/OciDenied" }
@@ -475,7 +472,7 @@ paths:
       description: |
         OCI distribution-spec, end-1. Clients send this request first to check that the server supports the protocol.
 
-        A request with the `Cache-Control` of peerd's `hosts.toml` entries (`max-stale` or `stale-if-error`) gets a 404. `nerdctl login` sends
+        A request with the `Cache-Control` of peerd's `hosts.toml` entries (`max-stale`) gets a 404. `nerdctl login` sends
         it to each host of such a file, and would take a 200 for the registry's acceptance of any password.
       parameters:
         - $ref: "#/components/parameters/CorrelationId"
@@ -1761,17 +1758,11 @@ components:
       name: Cache-Control
       in: header
       description: |
-        When a tag that is older than `--tag-ttl` may be served. `max-stale=0`: never, because the client asks the registry next.
+        When a tag that is older than `--tag-ttl` may be served. `max-stale=0` or `max-stale=1`: never, because the client asks the registry next.
         `max-stale`: whenever the registry does not answer this node, because the client has failed too. Without either: only if the
         registry accepts no connection, does not respond, or answers 5xx.
       schema: { type: string }
       example: max-stale=0
-    Prefer:
-      name: Prefer
-      in: header
-      description: "`redirect`: if the registry does not answer this node about a tag, respond 307 instead of an error."
-      schema: { type: string }
-      example: redirect
     Authorization:
       name: Authorization
       in: header
@@ -1885,15 +1876,6 @@ components:
       example: default-src 'self'
 
   responses:
-    AtRegistry:
-      description: "Only with `Prefer: redirect`: the registry does not answer this node, but it may answer the client."
-      headers:
-        Location:
-          description: The tag's URL at the registry.
-          schema: { type: string }
-          example: https://ghcr.io/v2/org/app/manifests/latest
-        X-MS-Peerd-Node: { $ref: "#/components/headers/Node" }
-        X-MS-Peerd-CorrelationId: { $ref: "#/components/headers/CorrelationId" }
     NotModified:
       description: The client's copy is up to date.
       headers:

@@ -25,7 +25,6 @@ from starlette.types import Receive, Scope, Send
 
 from app import docker_hub
 from app.access.checks.tags import Staleness
-from app.containerd.mirrors import RegistryName
 from app.content.digest import Digest
 from app.content.location import BlobInRegistry, ListInRegistry, ManifestInRegistry
 from app.content.pull_token import PullToken
@@ -38,7 +37,6 @@ from app.errors import (
     UpstreamDenied,
     UpstreamForbidden,
     UpstreamRejected,
-    UpstreamUnavailable,
 )
 from app.observability.request_log import CORRELATION_ID
 from app.pull_tracker.open_pull import ContainerdRequest as PullRequest
@@ -81,7 +79,6 @@ async def get_manifest(
     if_none_match: str | None,
     if_match: str | None,
     cache_control: str | None,
-    prefer: str | None,
     authorization: str | None,
 ) -> Response:
     """Respond with a manifest, by tag or digest; see openapi/peerd.yaml."""
@@ -107,10 +104,6 @@ async def get_manifest(
             if pull_request is not None:
                 pull_request.found(found.digest)
     except PeerdError as error:
-        is_unavailable = isinstance(error, UpstreamUnavailable | Unobtainable)
-        if is_unavailable and prefer == "redirect" and not isinstance(location.reference, Digest):
-            log.warning("%s: %s; the client is redirected to the registry", location, error)
-            return Response(status_code=307, headers={**API_VERSION, "Location": _at_registry(location)})
         if references.is_referrers_tag(location.reference):
             return _list_failed(request, location, error)
         raise
@@ -302,22 +295,18 @@ def _list_failed(request: Request, location: ListInRegistry | ManifestInRegistry
     return oci_error(502, "UNAVAILABLE", str(error))
 
 
-def _at_registry(location: ManifestInRegistry) -> str:
-    """Return the URL at which containerd would request a manifest without a mirror."""
-    server = RegistryName(location.registry).server or f"http://{location.registry}"
-    return f"{server}/v2/{location.repository}/manifests/{location.reference}"
-
-
 def _staleness(cache_control: str | None, *, air_gapped: bool) -> Staleness:
     """Return under which conditions the client accepts a stale tag (a cached tag that is older than `--tag-ttl`).
 
     The client says so with `max-stale` (RFC 9111, section 5.2.1.2). peerd's `hosts.toml` makes containerd send
-    `max-stale=0` before it has asked the registry, and `max-stale` afterwards.
+    `max-stale=0` before it has asked the registry, and `max-stale` afterwards. The second entry of `_default` has
+    `max-stale=1`, because it also comes before the registry.
     """
     directives = (cache_control or "").lower().replace(" ", "").split(",")
     if "max-stale" in directives:
         return Staleness.ALWAYS
-    return Staleness.IF_KEPT if "max-stale=0" in directives and not air_gapped else Staleness.IN_OUTAGE
+    is_before_registry = "max-stale=0" in directives or "max-stale=1" in directives
+    return Staleness.IF_KEPT if is_before_registry and not air_gapped else Staleness.IN_OUTAGE
 
 
 def _credential(authorization: str | None, registry: str) -> str | None:

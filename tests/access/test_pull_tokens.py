@@ -82,7 +82,7 @@ def test_both_ends_must_be_on_loopback(client: str, host: str, requester: Reques
 
 
 def test_remote_containerd_logs_in_at_the_registry_and_only_once(node: LocalNode, registry: Origin) -> None:
-    entries = "max-stale=0", "max-stale", "stale-if-error=31536000"
+    entries = "max-stale=0", "max-stale", "max-stale=1"
     offered = [ask(node, method="HEAD", Host="node.test", **{"Cache-Control": one})[1] for one in entries]
     assert offered == [f'Bearer realm="{registry.url}/token"', None, None]
     assert ask(node, Host="node.test", Authorization="Bearer valid") == (200, None)

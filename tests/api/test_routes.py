@@ -24,7 +24,6 @@ def manifest(name: str, reference: str, ns: str | None = None) -> dict[str, Any]
         "oci_namespace": None,
         "accept": "text/html",
         "cache_control": None,
-        "prefer": None,
         **NO_CONDITIONS,
     }
 

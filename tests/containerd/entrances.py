@@ -187,5 +187,5 @@ def running_site(folder: Path, programs: Programs) -> Iterator[Site]:
 
 
 def _trusting(environ: Callable[[Programs], dict[str, str]], ca: Path, programs: Programs) -> dict[str, str]:
-    """containerd's system trusts the CA, which a `_default` could not name for a redirect."""
+    """containerd's system trusts the CA, because peerd's `_default` names none for the registry."""
     return environ(programs) | {"SSL_CERT_FILE": str(ca)}

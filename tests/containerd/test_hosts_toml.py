@@ -96,7 +96,7 @@ def test_peerd_has_its_own_ca_and_no_setting_of_another_host(original: str) -> N
 
 
 NEVER, ALWAYS = {"Cache-Control": "max-stale=0"}, {"Cache-Control": "max-stale"}
-IF_ERROR = {"Cache-Control": "stale-if-error=31536000"}
+ONLY_ERRORS = {"Cache-Control": "max-stale=1"}
 OWN_HOST = 'server = "https://a"\n[host."https://a"]\n'
 
 
@@ -107,11 +107,11 @@ OWN_HOST = 'server = "https://a"\n[host."https://a"]\n'
         pytest.param(f'{OWN_HOST}capabilities = ["pull"]\n', MIRROR, {URL: {}, "https://a": {}}, id="but not for tags"),
         pytest.param('capabilities = ["pull"]\n', MIRROR, {URL: NEVER, AGAIN: ALWAYS}, id="a server without tags"),
         pytest.param("", Mirror(URL, "https://[fd00::1]"), {URL: {}}, id="unreadable for containerd 1.6"),
-        pytest.param("", Mirror(URL, None), {URL: NEVER | {"Prefer": "redirect"}, AGAIN: IF_ERROR}, id="_default"),
+        pytest.param("", Mirror(URL, None), {URL: NEVER, AGAIN: ONLY_ERRORS}, id="_default"),
         pytest.param(
             '[host."https://a"]\n',
             Mirror(URL, None),
-            {URL: NEVER, "https://a": {}, AGAIN: IF_ERROR},
+            {URL: NEVER, "https://a": {}, AGAIN: ONLY_ERRORS},
             id="_default with a mirror",
         ),
     ],

@@ -60,12 +60,11 @@ The time includes DNS, where each name server that does not respond costs five s
 or newer. containerd 1.6 and 1.7 ignore it and wait 30 s (tested with 1.6).
 """
 
-_IF_ERROR = "stale-if-error=31536000"
-"""A `Cache-Control` value that lets peerd serve a tag's last known digest, but only if the registry is unavailable.
+_ONLY_ERRORS = "max-stale=1"
+"""The `Cache-Control` of peerd's second entry in a file that cannot list the registry, such as `_default`.
 
-Normally containerd tries the registry itself before it asks peerd for such a stale tag. That needs the registry's URL
-in `hosts.toml`, which a file for many registries, such as `_default`, cannot have. Such a file uses this value instead,
-so that peerd checks the registry.
+containerd asks the registry only after that entry, so it gets no more stale tags than the first. The entry exists to
+report the cause of a failure: containerd 2 would show the first entry's 404 instead of a failed login or connection.
 """
 
 # A node reads its `hosts.toml` files every 30 seconds, and parsing takes milliseconds. Each registry has up to four
@@ -301,9 +300,7 @@ def _additions(mirror: Mirror, settings: dict[str, Any]) -> tuple[dict[str, Any]
             last[again] = own({"Cache-Control": "max-stale"})
             return root, {mirror.url: own(never), **other_root}, last
         if "server" not in keys:
-            # The file cannot name the registry, so peerd redirects containerd there, unless that would skip mirrors.
-            redirect = {} if settings.get("host") else {"Prefer": "redirect"}
-            return root, {mirror.url: own(never | redirect)}, {again: own({"Cache-Control": _IF_ERROR})}
+            return root, {mirror.url: own(never)}, {again: own({"Cache-Control": _ONLY_ERRORS})}
     return root, {mirror.url: own({}), **other_root}, {}
 
 

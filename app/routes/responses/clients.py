@@ -57,7 +57,7 @@ def has_asked_registry(headers: Headers) -> bool:
 
 def is_from_hosts_toml(headers: Headers) -> bool:
     """Return whether the request has a `Cache-Control` that peerd's `hosts.toml` sets for requests to this node."""
-    return _first(headers, b"cache-control").startswith((b"max-stale", b"stale-if-error"))
+    return _first(headers, b"cache-control").startswith(b"max-stale")
 
 
 def logs_in(headers: Headers) -> bool:
