@@ -41,6 +41,15 @@ def test_install_show_restore(tmp_path: Path) -> None:
     assert peerd("show", "--hosts-dir", tmp_path).output == f"{tmp_path}: no hosts.toml files\n"
 
 
+def test_running_node_keeps_its_entries_until_the_takeover(tmp_path: Path) -> None:
+    """Nothing listens at the new address yet, and pulls that bypass peerd fail in an air-gapped cluster."""
+    peerd("install", "--hosts", "docker.io", "--hosts-dir", tmp_path, "--http-addr", "127.0.0.1:30000")
+    before = (tmp_path / "docker.io/hosts.toml").read_text()
+    installed = peerd("install", "--hosts", "docker.io ghcr.io", "--hosts-dir", tmp_path, "--take-over")
+    assert (installed.exit_code, installed.output) == (0, f"ghcr.io: installed ({tmp_path})\n")
+    assert (tmp_path / "docker.io/hosts.toml").read_text() == before
+
+
 def test_first_folder_of_config_path_is_used(tmp_path: Path) -> None:
     config = tmp_path / "config.toml"
     config.write_text(

@@ -146,6 +146,9 @@ class TestPod:
         update = peerd_of(documents)["spec"]["updateStrategy"]["rollingUpdate"]
         takes_over = environment(documents).get("PEERD_TAKE_OVER") == "true"
         assert takes_over is (values == "take-over")
+        if takes_over:  # Otherwise `peerd hosts install` would take containerd away from the running pod.
+            prepare = peerd_of(documents)["spec"]["template"]["spec"]["initContainers"][0]
+            assert {"name": "PEERD_TAKE_OVER", "value": "true"} in prepare["env"]
         nodes = MATRIX[values].get("peerd", {}).get("maxUnavailable", "10%")
         assert (update["maxSurge"], update["maxUnavailable"]) == ((nodes, 0) if takes_over else (0, nodes))
         assert not any("ports" in one for one in containers(peerd_of(documents)["spec"]["template"]["spec"]))

@@ -11,12 +11,13 @@ from pathlib import Path
 import pytest
 
 from tests.containerd.daemon import Containerd
-from tests.containerd.fleet import REGISTRY_NAME, Fleet, running_fleet
+from tests.containerd.fleet import REGISTRY_NAME, Fleet, Machine, running_fleet
 from tests.containerd.kubelet import pull_image
 from tests.containerd.releases import Programs, containerd_1, containerd_2
 from tests.releases.nodes import THIS_TREE, install
 from tests.support.commands import output_of
 from tests.support.oci import build_image
+from tests.support.program import Program
 from tests.support.registry import PASSWORD, USER
 from tests.support.releases import LAST_RELEASE, Release
 from tests.support.waiting import wait_until
@@ -53,6 +54,13 @@ def pulling(fleet: Fleet) -> Iterator[Callable[[], None]]:
             pulls.result()
 
 
+def wait_until_served(machine: Machine, program: Program, wait_for_pull: Callable[[], None]) -> None:
+    """Wait until a pull that begins from now on has gone through peerd."""
+    wait_for_pull()
+    served = machine.node.metric("peerd_served_bytes_total")
+    program.wait_until(lambda: machine.node.metric("peerd_served_bytes_total") > served, "serving")
+
+
 @pytest.mark.parametrize(
     ("programs", "takes_over", "restoring"),
     [
@@ -86,7 +94,10 @@ def test_no_pull_fails(
             install(command, release)
             if not takes_over:
                 program.end()
-            output_of([command, "hosts", "install", "--hosts", REGISTRY_NAME, *folder])  # As the chart's pod does.
+            variables = ["env", f"PEERD_TAKE_OVER={takes_over}"]  # As the chart's init container does.
+            output_of([*variables, command, "hosts", "install", "--hosts", REGISTRY_NAME, *folder])
+            if takes_over:
+                wait_until_served(machine, program, wait_for_pull)
             wait_for_pull()
             successor = program.beside("--take-over")
             stack.callback(successor.end)
@@ -96,9 +107,7 @@ def test_no_pull_fails(
 
             assert ("https://127.5.0.1:61000" in file.read_text()) == (release is THIS_TREE)
             assert ("http://127.0.0.1:5000" in file.read_text()) == (release is LAST_RELEASE)
-            served = machine.node.metric("peerd_served_bytes_total")
-            wait_for_pull()
-            program.wait_until(lambda old=served: machine.node.metric("peerd_served_bytes_total") > old, "serving")
+            wait_until_served(machine, program, wait_for_pull)
 
         output_of([install(command, restoring), "hosts", "restore", *folder])
         program.end()

@@ -13,8 +13,10 @@ from app.containerd.mirrors import (
     former_folders,
     install_mirrors,
     mirror_folder,
+    mirror_url,
     restore_mirrors,
 )
+from app.containerd.mirrors.hosts_dir import Outcome
 from app.doctor.finding import Severity
 from app.doctor.mirroring import check_config, examine_mirroring, observe_config, observe_containerd, observe_mirroring
 from app.errors import BadRequest, PeerdError
@@ -45,7 +47,11 @@ def command() -> None:
     "containerd_socket",
     "http_addr",
     "registry",
-    descriptions={"hosts": "Registries to mirror, or _default for all."},
+    "take_over",
+    descriptions={
+        "hosts": "Registries to mirror, or _default for all.",
+        "take_over": "Leave entries with another address of peerd to `peerd serve --take-over`, which replaces them once it listens.",
+    },
 )
 def install(*, settings: Settings) -> None:
     """Make peerd (at --http-addr) the first host of each registry in --hosts. Existing entries are left unchanged.
@@ -59,12 +65,15 @@ def install(*, settings: Settings) -> None:
         raise BadRequest("no registries given; use, for example, --hosts docker.io, or --hosts _default for all")
     _check_configuration(settings)
     folder = mirror_folder(settings)
-    results = install_mirrors(settings, folder)
+    url = mirror_url(settings)
+    results = install_mirrors(
+        settings, folder, only=lambda registry: not (settings.take_over and folder.names_other_node(registry, url))
+    )
     if settings.hosts_dir is None:
         for finding in examine_mirroring(observe_mirroring(settings))["config_path"]:
             if finding.verdict is Severity.FAILED:
                 click.echo(finding, err=True)
-    _report((folder, one) for one in results)
+    _report((folder, one) for one in results if one.outcome is not Outcome.NOT_INSTALLED)
 
 
 @command.command(

@@ -222,6 +222,12 @@ class HostsDir:
         """Return the registry's own folder, as containerd would find it, or None if there is none."""
         return self._existing_folder(registry.folders)
 
+    def names_other_node(self, registry: RegistryName, mirror_url: str) -> bool:
+        """Return whether the registry's file has peerd's entries, but with another URL. For `only` of `install`."""
+        folder = self.folder(registry)
+        text = _read(folder / FILE) if folder is not None and (folder / FILE).exists() else ""
+        return hosts_toml.is_installed(text) and mirror_url not in hosts_toml.hosts(text)
+
     def _write_certificate(self, host: str) -> bool:
         """Write the key and the CA for `host`, unless they are intact. Returns whether a file was written."""
         key = key_file(self.path, host)

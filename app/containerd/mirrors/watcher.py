@@ -14,7 +14,6 @@ from typing import Any
 
 from app.concurrency.tasks import Tasks
 from app.containerd.config import ConfigUnreadable, read_config, release_at
-from app.containerd.mirrors import hosts_toml
 from app.containerd.mirrors.certificate import MirrorCertificate
 from app.containerd.mirrors.hosts_dir import HostsDir, HostsDirRefused, Outcome
 from app.containerd.mirrors.install import MirrorResult, install_mirrors, manage_mirrors, mirror_folder, mirror_url
@@ -191,10 +190,7 @@ class MirrorWatcher:
             listed = {RegistryName(one.name) for one in self._settings.hosts}
             # Files that are needed only because of a managed `_default` are managed together with it.
             return registry not in listed and RegistryName(DEFAULT) in managed
-        folder = self._folder.folder(registry)
-        file = folder / "hosts.toml" if folder else None
-        text = file.read_bytes().decode() if file and file.exists() else ""
-        return not hosts_toml.is_installed(text) or mirror_url(self._settings) in hosts_toml.hosts(text)
+        return not self._folder.names_other_node(registry, mirror_url(self._settings))
 
     def _stamps(self) -> _Stamps:
         """Return the path, inode, modification time and size of each file whose change may call for a repair.

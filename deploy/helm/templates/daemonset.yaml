@@ -108,7 +108,7 @@ spec:
       env:
         {{- $names := list "PEERD_NODE_NAME" }}
         {{- if $writesMirrors }}
-        {{- $names = concat $names (list "PEERD_HOSTS" "PEERD_HOSTS_DIR" "PEERD_CONTAINERD_CONFIG" "PEERD_CONTAINERD_SOCKET" "PEERD_HTTP_ADDR" "PEERD_REGISTRY") }}
+        {{- $names = concat $names (list "PEERD_HOSTS" "PEERD_HOSTS_DIR" "PEERD_CONTAINERD_CONFIG" "PEERD_CONTAINERD_SOCKET" "PEERD_HTTP_ADDR" "PEERD_REGISTRY" "PEERD_TAKE_OVER") }}
         {{- end }}
         {{- $variables := include "peerd.nodeEnv" . | fromYamlArray }}
         {{- range concat (include "peerd.options" . | fromYamlArray) $extraEnv }}
