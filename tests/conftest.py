@@ -14,13 +14,13 @@ import hypothesis
 import pytest
 
 from app.cache.open_file import OpenFile
-from tests.support import late_threads, long_timeouts, needs, stretching, tiers
+from tests.support import late_threads, needs, stretching, tiers
 from tests.support.blob_store import BlobStore, running_blob_store
 from tests.support.nodes import Node, running_nodes
 from tests.support.origin import Origin
 from tests.support.program import RUNNING
 from tests.support.registry import Registry, running_registry
-from tests.support.seeds import IS_SOAK, SEED, sized
+from tests.support.seeds import SEED, sized
 from tests.support.tables import figures, print_slowest_files, print_tables
 from tests.upstream.certificates import Authority
 
@@ -65,14 +65,6 @@ def frozen_heap() -> None:
     """Hide what earlier files left in memory from the garbage collector, which some tests run for each example."""
     gc.collect()
     gc.freeze()
-
-
-@pytest.fixture(scope="module")
-def real_timeouts() -> Iterator[None]:
-    """Give the nodes of this file the product's time-outs, instead of those of tests/support/long_timeouts.py."""
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setenv(long_timeouts.REAL_TIMEOUTS, "1")
-        yield
 
 
 @pytest.fixture(scope="module")
@@ -160,8 +152,6 @@ def pytest_configure(config: pytest.Config) -> None:
 
 def pytest_sessionstart(session: pytest.Session) -> None:
     stretching.remember_results()
-    if IS_SOAK:
-        os.environ[long_timeouts.REAL_TIMEOUTS] = "1"
     if session.config.getoption("--late-threads"):
         late_threads.switch_on()
 

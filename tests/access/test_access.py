@@ -11,7 +11,7 @@ from tests.access.private_upstreams import CLIENTS, PrivateRegistry, headers_of
 from tests.conftest import Cluster
 from tests.support import made
 from tests.support.events import events_of
-from tests.support.nodes import Node, wait_until_agreed
+from tests.support.nodes import PATIENT, Node, wait_until_agreed
 from tests.support.oci import MANIFEST, descriptor, document
 from tests.support.registry import AUTHORIZATION, Registry
 from tests.support.tables import Figures
@@ -34,16 +34,25 @@ class CachedContent:
 
 
 @pytest.fixture(scope="module")
-def nodes(cluster: Cluster, new_folder: Callable[[], Path], private: PrivateRegistry, registry: Registry) -> list[Node]:
-    """Nodes whose own credential gives access to all content."""
+def options(new_folder: Callable[[], Path], private: PrivateRegistry, registry: Registry) -> list[str]:
+    """For nodes whose own credential gives access to all content."""
     config = write_auths(new_folder(), {"private.test": {"auth": AUTHORIZATION.removeprefix("Basic ")}})
-    return cluster(
-        NODES,
+    return [
         *("--consent", "upstream"),
         *("--registry", f"private.test={private.registry.url}"),
         *("--registry", f"public.test={registry.url}"),
         *("--registry-auth", str(config)),
-    )
+    ]
+
+
+@pytest.fixture(scope="module")
+def nodes(cluster: Cluster, options: list[str]) -> list[Node]:
+    return cluster(NODES, *options)
+
+
+@pytest.fixture(scope="module")
+def patient_nodes(cluster: Cluster, options: list[str]) -> list[Node]:
+    return cluster(NODES, *options, *PATIENT)
 
 
 @pytest.fixture(scope="module")
@@ -130,10 +139,10 @@ def test_public_content_is_served_to_all_clients(
 @pytest.mark.parametrize("client", CLIENTS)
 @pytest.mark.parametrize("content", ["a private blob", "a private manifest by digest", "a private file"])
 def test_one_request_to_upstream_per_client_and_content(
-    nodes: list[Node], private: PrivateRegistry, client: str, content: str
+    patient_nodes: list[Node], private: PrivateRegistry, client: str, content: str
 ) -> None:
     """Each client requests different content, so that no decision is remembered from another one."""
-    node = nodes[0]
+    node = patient_nodes[0]
     data = made.content(f"{client} and {content}", 5_000)
     if content == "a private manifest by digest":
         data = document(config=config_of(private), layers=[], annotations={"for": client})
@@ -195,7 +204,8 @@ def test_private_blob_is_not_served_by_a_public_name(
 
 
 def test_metrics_count_decisions_without_identities(nodes: list[Node], contents: dict[str, CachedContent]) -> None:
-    nodes[0].ask(contents["a private blob"].target)
+    for client in 2 * ["a user", "no credential"]:
+        nodes[0].ask(contents["a private blob"].target, headers=headers_of(client))
     for answer in ("given", "refused"):
         for source in ("memory", "upstream"):
             assert nodes[0].metric("peerd_consents_total", answer=answer, source=source) > 0

@@ -8,7 +8,7 @@ import pytest
 from tests.access.pulls import NOW, WEIGHTS, gets, gets_all, image, private_content
 from tests.access.world import ALICE, BOB, TOKEN, World
 from tests.support import made
-from tests.support.nodes import Node, running_nodes, wait_until_agreed
+from tests.support.nodes import PATIENT, Node, running_nodes, wait_until_agreed
 from tests.support.oci import MANIFEST
 from tests.support.origin import always, file
 from tests.support.seeds import sized
@@ -24,7 +24,7 @@ def restart(node: Node) -> None:
 
 def test_public_image_costs_the_cluster_one_question_for_each_part(world: World, tmp_path: Path) -> None:
     parts = {target: data for target, data in image(world, "open/app").items() if "sha256" in target}
-    with running_nodes(tmp_path, 4, *world.options, "--consent-ttl", "0s") as nodes:
+    with running_nodes(tmp_path, 4, *world.options, "--consent-ttl", "0s", *PATIENT) as nodes:
         for node in nodes:
             for authorization in (None, ALICE):
                 assert {target: gets(node, target, authorization) for target in parts} == parts
@@ -42,7 +42,7 @@ def test_accepted_credentials_work_on_another_node_after_a_restart_in_an_outage(
 ) -> None:
     private = private_content(world)
     old = {"Cache-Control": "max-stale"} if trouble == "429" else {}  # A 429 is no reason for an old tag.
-    with running_nodes(tmp_path, 2, *world.options, *NOW) as (first, second):
+    with running_nodes(tmp_path, 2, *world.options, *NOW, *PATIENT) as (first, second):
         assert {request: gets(first, *request) for request in private} == private
         world.cause(trouble)
         restart(first)
@@ -99,7 +99,7 @@ def test_unlisted_registry_is_shared_between_nodes(world: World, tmp_path: Path)
     data = made.content("of an unlisted registry", 50_000)
     path = f"/v2/own/app/blobs/{made.digest_of(data)}"
     world.own.at(path, file(data))
-    with running_nodes(tmp_path, 2) as nodes:
+    with running_nodes(tmp_path, 2, *PATIENT) as nodes:
         for node, source in zip(nodes, ("upstream", "peer"), strict=True):
             reply = node.ask(f"{path}?ns={world.own.netloc}")
             assert (reply.body, reply.headers["cache-status"]) == (data, f"peerd; fwd=miss; detail={source}")

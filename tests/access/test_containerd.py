@@ -6,6 +6,7 @@ from pathlib import Path
 import pytest
 
 from tests.containerd.fleet import CREDENTIALS, REGISTRY_NAME, Fleet, Machine, running_fleet
+from tests.support.nodes import PATIENT
 from tests.support.oci import OciImage, build_image
 from tests.support.registry import AUTHORIZATION
 from tests.upstream.registry import write_auths
@@ -27,7 +28,7 @@ def fleet(new_folder: Callable[[], Path], image: OciImage) -> Iterator[Fleet]:
     """Two machines whose nodes have cached the image. The nodes also have a password for it."""
     config = write_auths(new_folder(), {REGISTRY_NAME: {"auth": AUTHORIZATION.removeprefix("Basic ")}})
     options = ("--consent", "upstream", "--registry-auth", str(config))
-    with running_fleet(new_folder(), 2, *options, with_password=True) as fleet:
+    with running_fleet(new_folder(), 2, *options, *PATIENT, with_password=True) as fleet:
         fleet.registry.publish(image, REPOSITORY)
         for machine in fleet.machines:
             for path in paths(image):

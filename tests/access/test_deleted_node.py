@@ -9,7 +9,7 @@ import pytest
 from tests.keep.lists import QUICK, STORAGE_OF_HUB, wait, write_list
 from tests.support.hub import running_hub
 from tests.support.made import content
-from tests.support.nodes import INSECURE, Node, end_node, joining, running_nodes, start_node
+from tests.support.nodes import INSECURE, PATIENT, Node, end_node, joining, running_nodes, start_node
 from tests.upstream.registry import write_auths
 
 pytestmark = pytest.mark.system
@@ -40,6 +40,7 @@ def test_token_that_a_deleted_node_saw_refused_gets_nothing_at_a_new_node(tmp_pa
             *("--hub", f"hf={hub.url}", "--registry-auth", str(login), "--consent-ttl", "1s"),
             *STORAGE_OF_HUB,
             *QUICK,
+            *PATIENT,
         ]
         with running_nodes(tmp_path, 2, *options, each=[["--node-label=pool=system"], []]) as (replica, deleted):
             wait(deleted, "hf://org/gated")

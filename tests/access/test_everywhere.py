@@ -13,7 +13,7 @@ from app.content.names import Name
 from tests.access.authorizers import ALICE, BOB, LAYER, MANIFEST, SIZE, Authorizers, Listed
 from tests.access.world import basic
 from tests.releases.upstream import ALL_PARTS, OUTAGE, Repository
-from tests.support.nodes import end_node, running_nodes, wait_until_agreed
+from tests.support.nodes import PATIENT, end_node, running_nodes, wait_until_agreed
 from tests.support.origin import Origin
 
 
@@ -81,7 +81,7 @@ def test_secret_that_one_node_has_seen_works_on_all_nodes(tmp_path: Path, origin
     monday, tuesday = basic("team", "monday"), basic("team", "tuesday")
     image = Repository(origin, "app", {monday, tuesday})
     options = ("--registry", f"reg.test={origin.url}", "--tag-ttl", "0", "--consent-ttl", "0")
-    with running_nodes(tmp_path, 4, *options) as (old, renewed, second, third):
+    with running_nodes(tmp_path, 4, *options, *PATIENT) as (old, renewed, second, third):
         assert image.parts_for(old, monday) == ALL_PARTS
         assert image.gets(renewed, "config", tuesday)
         wait_until_agreed([old, renewed, second, third])

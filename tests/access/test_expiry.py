@@ -8,7 +8,7 @@ import pytest
 
 from tests.access.private_upstreams import PrivateRegistry, SignedStore, headers_of
 from tests.support import made
-from tests.support.nodes import Node, running_alone, running_nodes, wait_until_agreed
+from tests.support.nodes import PATIENT, Node, running_alone, running_nodes, wait_until_agreed
 from tests.support.registry import AUTHORIZATION, Registry
 
 pytestmark = pytest.mark.system
@@ -45,7 +45,7 @@ def test_one_of_two_signatures_is_revoked(new_folder: NewFolder, options: list[s
     signed_store.put("disk", data)
     one, other = (signed_store.sign("disk", name) for name in ("one%2B", "other"))
     forged = signed_store.url("disk", "forged")
-    with running_nodes(new_folder(), 2, *options, "--consent-ttl", "2s") as nodes:
+    with running_nodes(new_folder(), 2, *options, "--consent-ttl", "2s", *PATIENT) as nodes:
         assert nodes[0].ask(f"/blobs/{one}").body == data
         wait_until_agreed(nodes)
         for node in nodes:

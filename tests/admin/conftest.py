@@ -10,7 +10,7 @@ from app.api_client.node import NodeClient as NodeClient
 from app.demo.registry import serving
 from tests.admin.images import NAME, GatedRegistry
 from tests.conftest import Cluster
-from tests.support.nodes import Node
+from tests.support.nodes import PATIENT, Node
 
 
 @pytest.fixture(scope="module")
@@ -21,8 +21,18 @@ def images() -> Iterator[GatedRegistry]:
 
 
 @pytest.fixture(scope="module")
-def nodes(cluster: Cluster, images: GatedRegistry) -> list[Node]:
-    return cluster(3, "--registry", f"{NAME}=http://127.0.0.1:{images.port}", "--chunk-size", "1MiB", "--tag-ttl", "1s")
+def options(images: GatedRegistry) -> list[str]:
+    return ["--registry", f"{NAME}=http://127.0.0.1:{images.port}", "--chunk-size", "1MiB", "--tag-ttl", "1s"]
+
+
+@pytest.fixture(scope="module")
+def nodes(cluster: Cluster, options: list[str]) -> list[Node]:
+    return cluster(3, *options)
+
+
+@pytest.fixture(scope="module")
+def patient_nodes(cluster: Cluster, options: list[str]) -> list[Node]:
+    return cluster(3, *options, *PATIENT)
 
 
 def wait_until_ended(node: Node, preheat: Preheat) -> Preheat:

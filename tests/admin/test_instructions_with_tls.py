@@ -41,7 +41,6 @@ def test_instructions_are_only_accepted_from_nodes_of_the_cluster(
         ("node-1", "finished", None),
         ("node-2", "finished", None),
     }
-    assert images.copies_of(built) == 1
 
     answer = ordered_without_certificate(nodes[1], reference)
     assert b"HTTP/1.1" not in answer

@@ -5,6 +5,7 @@ import re
 import signal
 import subprocess
 from collections.abc import Iterator
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -32,14 +33,20 @@ def peerd(node: Node, *arguments: str, check: bool = True) -> subprocess.Complet
     return subprocess.run(command, capture_output=True, text=True, timeout=60, check=check)
 
 
-def items(node: Node, query: str = "") -> list[dict[str, Any]]:
-    found: list[dict[str, Any]] = json.loads(node.ask(f"/api/v1/items{query}").body)["items"]
+def ls_cluster(node: Node, *arguments: str) -> subprocess.CompletedProcess[str]:
+    """Repeat `peerd ls --cluster` until all nodes have answered in time."""
+    run = partial(peerd, node, "ls", "--cluster", *arguments, check=False)
+    return node.program.wait_until(run, "listing all nodes", holds=lambda result: result.returncode == 0)
+
+
+def items(node: Node) -> list[dict[str, Any]]:
+    found: list[dict[str, Any]] = json.loads(node.ask("/api/v1/items").body)["items"]
     return found
 
 
-def names(node: Node, query: str = "") -> set[str]:
+def names(node: Node) -> set[str]:
     """Without the commits of models."""
-    return {one["name"].partition("@")[0] for one in items(node, query) if one["name"]}
+    return {one["name"].partition("@")[0] for one in items(node) if one["name"]}
 
 
 def get(node: Node, target: str, authorization: str | None = None) -> None:
@@ -135,8 +142,9 @@ def test_other_nodes_get_no_private_names(world: World, tmp_path: Path) -> None:
         get(lenient, f"/blobs/{world.origin.url}/files/mine", ALICE)
         assert names(trusted) == {"reg.test/alice/app:v1", "reg.test/open/app:v1"}
         assert names(lenient) == {f"{world.origin.url}/…/mine"}
-        assert names(plain, "?all_nodes=true") == {"reg.test/open/app:v1"}
-        assert len(items(plain, "?all_nodes=true")) == 3
+        listed = json.loads(ls_cluster(plain, "--json").stdout)["items"]
+        assert [one["name"] for one in listed if one["name"]] == ["reg.test/open/app:v1"]
+        assert len(listed) == 3
 
 
 def test_cluster(world: World, tmp_path: Path) -> None:
@@ -149,20 +157,24 @@ def test_cluster(world: World, tmp_path: Path) -> None:
         assert url in peerd(nodes[1], "ls").stdout
         assert "[red]" in peerd(nodes[1], "status").stdout
 
-        listed = json.loads(peerd(nodes[0], "ls", "--cluster", "--json").stdout)
+        listed = json.loads(ls_cluster(nodes[0], "--json").stdout)
         assert (listed["nodes"], listed["missing"]) == (3, [])
         assert sorted(one["kind"] for one in listed["items"]) == ["file", "image", "model"]
         rows = {one["kind"]: (one["name"], one["complete_nodes"]) for one in listed["items"]}
         assert (rows["image"], rows["file"]) == (("reg.test/open/app:v1", 2), (url, 1))
         assert [one["size_bytes"] for one in listed["items"] if one["kind"] == "model"] == [120_500]
-        assert "1 of 3 are shown" in peerd(nodes[0], "ls", "--cluster", "--limit", "1").stderr
+        assert "1 of 3 are shown" in ls_cluster(nodes[0], "--limit", "1").stderr
 
         nodes[2].program.send(signal.SIGSTOP)
         try:
-            result = peerd(nodes[0], "ls", "--cluster", check=False)
+            result = nodes[0].program.wait_until(
+                lambda: peerd(nodes[0], "ls", "--cluster", check=False),
+                "missing only the stopped node",
+                holds=lambda result: "did not answer: node-3." in result.stderr,
+            )
         finally:
             nodes[2].program.send(signal.SIGCONT)
-        assert (result.returncode, "did not answer: node-3." in result.stderr) == (1, True), result.stderr
+        assert result.returncode == 1
         assert "reg.test/open/app:v1" in result.stdout
 
 
@@ -190,9 +202,7 @@ def test_savings_are_those_of_all_nodes_that_answer(blob_store: BlobStore, tmp_p
         assert json.loads(peerd(first, "status", "--cluster", "--json").stdout)["saved_share"] is None
         for _ in range(4):
             get(second, f"/blobs/{url}")
-        scope, *lines = peerd(first, "status", "--cluster").stdout.splitlines()
-        assert re.match(r"nodes +2, since \d{4}-\d\d-\d\d \d\d:\d\d UTC", scope)
-        assert lines == [
+        expected = [
             "to clients     4.0 MiB",
             "from upstream  1.0 MiB",
             "saved          75.0 %",
@@ -200,6 +210,12 @@ def test_savings_are_those_of_all_nodes_that_answer(blob_store: BlobStore, tmp_p
             "",
             "ok       findings: none on 2 nodes",
         ]
+        status = first.program.wait_until(
+            partial(peerd, first, "status", "--cluster"),
+            "reporting both nodes",
+            holds=lambda result: result.stdout.splitlines()[1:] == expected,
+        )
+        assert re.match(r"nodes +2, since \d{4}-\d\d-\d\d \d\d:\d\d UTC", status.stdout)
 
 
 def test_totals_survive_a_restart_and_a_kill_but_counters_start_again(blob_store: BlobStore, tmp_path: Path) -> None:
@@ -230,7 +246,7 @@ def test_states_of_an_image_that_is_found_by_a_part_of_its_name(world: World, tm
         pull(first, world, "open/app")
         pull(first, world, "alice/app", ALICE)
         get(second, "/v2/open/app/manifests/v1?ns=reg.test")
-        found = peerd(second, "ls", "--cluster", "open")
+        found = ls_cluster(second, "open")
         assert "Showing reg.test/open/app." in found.stderr
         assert "0 of 2 in containerd, 1 only cached, 1 only the manifest" in found.stdout
         assert re.findall(r"app:v1 +(only \D+?) +1 +(node-\d)", found.stdout) == [
@@ -238,6 +254,6 @@ def test_states_of_an_image_that_is_found_by_a_part_of_its_name(world: World, tm
             ("only the manifest", "node-2"),
         ]
         for typed, names in (("app", "reg.test/alice/app, reg.test/open/app"), ("reg.test/open", "reg.test/open/app")):
-            found = peerd(second, "ls", "--cluster", typed)
+            found = ls_cluster(second, typed)
             assert found.stdout == "No images, files or models.\n"
             assert f"Type one of these names: {names}." in found.stderr

@@ -26,15 +26,15 @@ pytestmark = pytest.mark.system
 NAMES = {"node-1", "node-2", "node-3"}
 
 
+def preheat_at(node: Node, *references: str, onto: int | str = "all") -> Preheat:
+    """Run a preheat on a node until it ends."""
+    return wait_until_ended(node, api.start_preheat(client(node), list(references), onto))
+
+
 @pytest.fixture
 def preheat(nodes: list[Node]) -> Callable[..., Preheat]:
     """Return a function that runs a preheat on the first node until it ends."""
-
-    def run(*references: str, onto: int | str = "all") -> Preheat:
-        begun = api.start_preheat(client(nodes[0]), list(references), onto)
-        return wait_until_ended(nodes[0], begun)
-
-    return run
+    return partial(preheat_at, nodes[0])
 
 
 def contents(node: Node) -> dict[str, dict[str, object]]:
@@ -64,18 +64,16 @@ def test_indexes_that_are_nested_too_deeply_fail(preheat: Callable[..., Preheat]
 
 
 @pytest.mark.smoke
-def test_an_image_is_preheated_on_all_nodes_from_one_copy(
-    nodes: list[Node], preheat: Callable[..., Preheat], images: GatedRegistry
-) -> None:
+def test_an_image_is_preheated_on_all_nodes_from_one_copy(patient_nodes: list[Node], images: GatedRegistry) -> None:
     built = images.publish("all", layer("all/1", 5 * MIB), layer("all/2"))
-    done = preheat(f"{NAME}/all:1")
+    done = preheat_at(patient_nodes[0], f"{NAME}/all:1")
     assert done.state == "finished"
     assert {node.name for node in done.nodes} == NAMES
     assert {(node.state, node.done_bytes, node.total_bytes, node.error) for node in done.nodes} == {
         ("finished", built.size, built.size, None)
     }
     assert images.copies_of(built) == 1
-    for node in nodes:
+    for node in patient_nodes:
         held = contents(node)
         for document in (built.index, built.manifest, *built.blobs):
             one = held[str(document.digest)]
@@ -124,17 +122,15 @@ def test_an_image_is_preheated_on_the_requested_number_of_nodes(
     assert whole == set(names)
 
 
-def test_a_file_is_preheated_on_all_nodes(
-    nodes: list[Node], preheat: Callable[..., Preheat], blob_store: BlobStore
-) -> None:
+def test_a_file_is_preheated_on_all_nodes(patient_nodes: list[Node], blob_store: BlobStore) -> None:
     url, data = blob_store.publish("preheated.bin", 5 * MIB + 1)
-    done = preheat(f"{url}?sv=1&sig=secret")
+    done = preheat_at(patient_nodes[0], f"{url}?sv=1&sig=secret")
     assert (done.state, done.references) == ("finished", [f"{url}?…"])
     assert {(node.done_bytes, node.total_bytes) for node in done.nodes} == {(len(data), len(data))}
-    for node in nodes:
+    for node in patient_nodes:
         assert node.ask(f"/blobs/{url}").body == data
     # One copy. Each node requests one byte with the signature, and two nodes another for the clients without one.
-    assert len(data) <= blob_store.sent_of("/preheated.bin") <= len(data) + len(nodes) + 2
+    assert len(data) <= blob_store.sent_of("/preheated.bin") <= len(data) + len(patient_nodes) + 2
 
 
 def test_cached_content_is_not_fetched_again(

@@ -12,7 +12,7 @@ from app.errors import Unobtainable
 from tests.cli.conftest import Peerd
 from tests.conftest import Cluster
 from tests.support.certificates import certify
-from tests.support.nodes import AtLeast
+from tests.support.nodes import PATIENT, AtLeast
 from tests.support.ports import free_port
 
 
@@ -23,7 +23,7 @@ def option() -> str:
 
 @pytest.mark.system
 def test_other_nodes_get_the_file_from_peers(peerd: Peerd, cluster: Cluster, option: str) -> None:
-    nodes = cluster(3, "--registry", option)
+    nodes = cluster(3, "--registry", option, *PATIENT)
     run = peerd("selftest", "--node", f"http://{nodes[0].netloc}", "--registry", option)
     assert run.exit_code == 0, run.output
     assert run.stdout.count("16.0 MiB from other nodes") == 2
@@ -44,7 +44,7 @@ def test_containerd_that_does_not_use_the_node_is_reported(
     peerd: Peerd, cluster: Cluster, option: str, tmp_path: Path
 ) -> None:
     hosts = ("--hosts", "ghcr.io", "--hosts-dir", str(tmp_path), "--containerd-socket", str(tmp_path / "absent"))
-    nodes = cluster(2, "--registry", option, *hosts)
+    nodes = cluster(2, "--registry", option, *hosts, *PATIENT)
     url = f"http://{nodes[0].netloc}"
     nodes[0].program.wait_for_log("does not ask this node")
     run = peerd("selftest", "--node", url, "--registry", option)

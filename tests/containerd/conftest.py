@@ -1,11 +1,9 @@
 from collections.abc import Callable, Iterator
 from contextlib import closing
-from pathlib import Path
 
 import pytest
 
 from tests.containerd.daemon import Containerd
-from tests.containerd.fleet import Fleet, running_fleet
 from tests.containerd.releases import Programs, containerd_1
 
 
@@ -28,16 +26,6 @@ def absent_containerd(programs: Programs) -> Iterator[Containerd]:
 def containerd(absent_containerd: Containerd) -> Containerd:
     absent_containerd.start()
     return absent_containerd
-
-
-@pytest.fixture(scope="module")
-def fleet(new_folder: Callable[[], Path]) -> Iterator[Fleet]:
-    """Three machines.
-
-    Node b reads containerd's blobs through its API, which is the default. The others read its files.
-    """
-    with running_fleet(new_folder(), 3, by_api={"b"}) as fleet:
-        yield fleet
 
 
 @pytest.fixture(scope="module")

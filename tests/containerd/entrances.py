@@ -152,7 +152,8 @@ def old_tags(machine: Machine) -> float:
 
 
 @contextlib.contextmanager
-def running_site(folder: Path, programs: Programs) -> Iterator[Site]:
+def running_site(folder: Path, programs: Programs, *options: str) -> Iterator[Site]:
+    """Run two machines and the entrances within this block. `options` are for both nodes."""
     authority = Authority(folder / "authority")
     client = authority.issue("node")
     names = " ".join(one.host for one in ENTRANCES.values() if one.host.endswith(".test"))
@@ -176,7 +177,7 @@ def running_site(folder: Path, programs: Programs) -> Iterator[Site]:
         patch.setenv("HTTPS_PROXY", f"http://{ADDRESS}:{PROXY_PORT}")
         patch.setenv("NO_PROXY", ".test")
         patch.setattr(Programs, "environ", property(partial(_trusting, Programs.environ.fget, authority.ca)))
-        options = (*hosts, "--hosts", "_default", "--tag-ttl", "0s")
+        options = (*hosts, "--hosts", "_default", "--tag-ttl", "0s", *options)
         with running_fleet(folder, 2, *options, containerd=containerd, etc_hosts=folder / "hosts") as fleet:
             relays = Relays(fleet.registry.host, authority)
             relays.start()

@@ -16,6 +16,7 @@ from tests.containerd.fleet import CREDENTIALS, REGISTRY_NAME, Fleet, Machine, r
 from tests.containerd.folders import write_files
 from tests.containerd.kubelet import pull_image
 from tests.containerd.releases import containerd_2
+from tests.support.nodes import PATIENT
 from tests.support.oci import OciImage, build_image
 from tests.support.registry import PASSWORD, USER
 from tests.support.seeds import sized
@@ -80,7 +81,7 @@ CONFIGURATIONS = {
 def fleet(request: pytest.FixtureRequest, new_folder: Callable[[], Path]) -> Iterator[Fleet]:
     """For each value of `--consent`: three machines that discard unpacked layers, and a registry with a password."""
     containerd = partial(Containerd, programs=containerd_2(), images="discard_unpacked_layers = true")
-    options = ("--consent", request.param)
+    options = ("--consent", request.param, *PATIENT)
     with running_fleet(new_folder(), 3, *options, with_password=True, containerd=containerd) as fleet:
         yield fleet
 

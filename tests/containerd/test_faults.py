@@ -19,7 +19,7 @@ from tests.support.oci import OciImage, build_image
 from tests.support.seeds import sized
 from tests.support.tables import Figures
 
-pytestmark = [pytest.mark.system, pytest.mark.usefixtures("real_timeouts")]
+pytestmark = pytest.mark.system
 
 MIB = 1 << 20
 CHUNK_BYTES = sized(128 << 10, soak=256 << 10)

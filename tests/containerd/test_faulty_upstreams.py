@@ -22,7 +22,7 @@ from tests.support.origin import Origin, always, file
 from tests.support.seeds import sized
 from tests.upstream.conversation import Asked, Script, Wire, part, response
 
-pytestmark = [pytest.mark.system, pytest.mark.usefixtures("real_timeouts")]
+pytestmark = pytest.mark.system
 
 CHUNK_BYTES = 256 << 10
 FORBIDDEN_STATUSES = (408, 429)

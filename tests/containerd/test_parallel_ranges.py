@@ -13,7 +13,7 @@ import pytest
 from app.download import range_sizes
 from tests.conftest import Cluster
 from tests.support import made
-from tests.support.nodes import Node, wait_until_agreed
+from tests.support.nodes import PATIENT, Node, wait_until_agreed
 from tests.support.registry import Registry
 
 pytestmark = pytest.mark.system
@@ -32,7 +32,7 @@ CONCURRENT_READS = 8
 
 @pytest.fixture(scope="module")
 def nodes(cluster: Cluster, registry: Registry) -> list[Node]:
-    return cluster(2, "--registry", f"registry.test={registry.url}")
+    return cluster(2, "--registry", f"registry.test={registry.url}", *PATIENT)
 
 
 def read_part(node: Node, target: str, start: int) -> bytes:

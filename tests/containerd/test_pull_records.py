@@ -21,6 +21,7 @@ from tests.containerd.network import Host
 from tests.containerd.releases import containerd_1, containerd_2
 from tests.support.commands import completed
 from tests.support.forked import forked_peerd
+from tests.support.nodes import PATIENT
 from tests.support.oci import OciImage, image_of, random_layer
 from tests.support.waiting import until, wait_until
 
@@ -36,7 +37,7 @@ def fleet(new_folder: Callable[[], Path]) -> Iterator[Fleet]:
         programs = containerd_1() if mirrors.parent.name == "a" else containerd_2()
         return Containerd(host, mirrors, programs=programs, images="discard_unpacked_layers = true")
 
-    with running_fleet(new_folder(), 2, *SELFTEST, "--hosts", "_default", containerd=containerd) as fleet:
+    with running_fleet(new_folder(), 2, *SELFTEST, "--hosts", "_default", *PATIENT, containerd=containerd) as fleet:
         for machine in fleet.machines:
             pull_image(machine.containerd.socket, fleet.registry.publish(image_of([BASE], label="base"), "base"))
         yield fleet

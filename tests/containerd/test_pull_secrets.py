@@ -16,7 +16,7 @@ from app.containerd.mirrors.hosts_toml import Mirror, install
 from tests.containerd.daemon import Containerd
 from tests.containerd.kubelet import pull_image
 from tests.containerd.releases import Programs, with_each_release
-from tests.support.nodes import INSECURE, Node, end_node, joining, start_node, wait_until_agreed
+from tests.support.nodes import INSECURE, PATIENT, Node, end_node, joining, start_node, wait_until_agreed
 from tests.support.oci import build_image
 from tests.support.origin import Origin
 from tests.support.registry import running_registry
@@ -55,7 +55,7 @@ class Cluster:
         number = len(self.nodes) + 1
         relay = f"127.0.1.{number}"
         options = [*INSECURE, "--advertise-host", relay, "--log-level", "debug", "--mirror-timeout", "25s"]
-        options += ["--registry", f"{REGISTRY}={self.registry_url}"]
+        options += ["--registry", f"{REGISTRY}={self.registry_url}", *PATIENT]
         options += joining(self.nodes[0], "static") if self.nodes else ["--membership", "static"]
         node = start_node(self.folder, f"node-{number}", f"127.0.0.{number}", options)
         for port in (node.peer_port, node.gossip_port):

@@ -9,10 +9,10 @@ from pathlib import Path
 import pytest
 
 from app.cache.layout import Layout
-from tests.containerd.fleet import Fleet, Machine
+from tests.containerd.fleet import Fleet, Machine, running_fleet
 from tests.containerd.kubelet import pull_image
 from tests.support.needs import installed
-from tests.support.nodes import AtLeast
+from tests.support.nodes import PATIENT, AtLeast
 from tests.support.oci import OciImage, build_image, image_of, layer, random_layer
 from tests.support.seeds import sized
 from tests.support.tables import Figures
@@ -26,6 +26,16 @@ EXISTING_LAYER_BYTES = sized(2 * MIB, soak=5 * MIB)
 LARGE_LAYER_BYTES = 150 * MIB
 WITHDRAWN_WITHIN_SECONDS = 5
 """The goal in the printed table. The test waits longer, because this machine may be busy."""
+
+
+@pytest.fixture(scope="module")
+def fleet(new_folder: Callable[[], Path]) -> Iterator[Fleet]:
+    """Three machines.
+
+    Node b reads containerd's blobs through its API, which is the default. The others read its files.
+    """
+    with running_fleet(new_folder(), 3, *PATIENT, by_api={"b"}) as fleet:
+        yield fleet
 
 
 @pytest.fixture(scope="module")

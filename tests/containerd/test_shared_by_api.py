@@ -11,7 +11,7 @@ import pytest
 
 from app.content.digest import Digest
 from tests.containerd.daemon import Containerd
-from tests.support.nodes import AtLeast, Node, running_nodes
+from tests.support.nodes import PATIENT, AtLeast, Node, running_nodes
 from tests.support.oci import OciImage, build_image
 from tests.support.ports import free_port
 
@@ -52,7 +52,7 @@ def site(new_folder: Callable[[], Path], running_containerd: Containerd) -> Iter
     )
     sockets = containerd.socket, folder / "none.sock"
     each = [["--insecure-peers", "--containerd-socket", str(socket)] for socket in sockets]
-    with running_nodes(folder, 2, *options, trust=each) as (holder, other):
+    with running_nodes(folder, 2, *options, *PATIENT, trust=each) as (holder, other):
         yield Site(containerd, holder, other, folder)
 
 

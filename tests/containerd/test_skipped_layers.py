@@ -10,6 +10,7 @@ from tests.containerd.daemon import Containerd
 from tests.containerd.fleet import REGISTRY_NAME, Machine, running_fleet
 from tests.containerd.kubelet import pull_image
 from tests.containerd.releases import Programs, with_each_release
+from tests.support.nodes import PATIENT
 from tests.support.oci import image_of, random_layer
 from tests.support.registry import AUTHORIZATION, PASSWORD, USER
 
@@ -33,7 +34,7 @@ def test_shared_base_is_served_but_no_layer_that_a_manifest_only_claims(
     forged = image_of([BASE], label="forged", compressed=[api.blobs[secret]])
     del forged.blobs[secret]
     containerd = partial(Containerd, programs=programs, images=f"discard_unpacked_layers = {discards}")
-    options = ("--consent-ttl", "0", "--mirror-timeout", "25s")
+    options = ("--consent-ttl", "0", "--mirror-timeout", "25s", *PATIENT)
     with running_fleet(tmp_path, 2, *options, with_password=True, containerd=containerd) as fleet:
         first, new = fleet.machines
         for repository, image in (("red/api", api), ("red/web", web), ("blue/app", forged)):

@@ -9,6 +9,7 @@ from tests.containerd.entrances import ENTRANCES, Site, old_tags, pull_all, runn
 from tests.containerd.fleet import REGISTRY_NAME
 from tests.containerd.kubelet import pull_image
 from tests.containerd.releases import Programs, containerd_1, containerd_2, with_releases
+from tests.support.nodes import PATIENT
 from tests.support.oci import build_image
 from tests.support.seeds import sized
 
@@ -18,7 +19,7 @@ pytestmark = [pytest.mark.system, with_releases(containerd_2, *sized([], soak=[c
 
 @pytest.fixture(scope="module")
 def site(programs: Programs, new_folder: Callable[[], Path]) -> Iterator[Site]:
-    with running_site(new_folder(), programs) as site:
+    with running_site(new_folder(), programs, *PATIENT) as site:
         site.fleet.machines[1].host.limit_connection_attempts(2)  # For each of four dead addresses.
         yield site
 

@@ -22,6 +22,7 @@ from app.settings import load_settings
 from tests.containerd.fleet import REGISTRY_NAME, running_fleet
 from tests.support.commands import completed
 from tests.support.forked import forked_peerd
+from tests.support.nodes import PATIENT
 from tests.support.oci import LAYER, MANIFEST, build_image
 
 RULE = ShareRule(frozenset({"mirrored.test"}))
@@ -120,7 +121,7 @@ def test_advice_for_capitals_is_lower_case() -> None:
 @pytest.mark.system
 def test_commands_warn_of_a_pull_and_the_metric_ends_with_its_image(new_folder: Callable[[], Path]) -> None:
     image, option = build_image(layers=1, layer_size=1 << 20), ("--registry", "selftest.test=http://127.0.0.1:5007")
-    with running_fleet(new_folder(), 2, *option) as fleet:
+    with running_fleet(new_folder(), 2, *option, *PATIENT) as fleet:
         machine, registry = fleet.machines[0], fleet.registry.netloc
 
         def has_metric() -> bool:

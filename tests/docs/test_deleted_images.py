@@ -20,6 +20,7 @@ from tests.support.commands import output_of
 from tests.support.conda_programs import conda_folder
 from tests.support.forked import forked_peerd
 from tests.support.needs import installed
+from tests.support.nodes import PATIENT
 from tests.support.oci import build_image
 from tests.support.waiting import wait_until
 
@@ -102,7 +103,7 @@ def test_deleted_images_start_on_another_node(tmp_path: Path) -> None:
     running, stopped = (build_image(seed=seed, layers=2, layer_size=10_000) for seed in ("running", "stopped"))
     keep_file = tmp_path / "keep.yaml"
     apply({}, keep_file)
-    options = "--keep-file", str(keep_file), "--node-label", f"{ARCH}=amd64", *QUICK
+    options = "--keep-file", str(keep_file), "--node-label", f"{ARCH}=amd64", *QUICK, *PATIENT
     with running_fleet(tmp_path, 2, *options) as fleet:
         old, new = fleet.machines
         kept, rescued = fleet.registry.publish(running, "vendor/kept"), fleet.registry.publish(stopped, "vendor/app")

@@ -94,7 +94,11 @@ class TestOnNodes:
 
     def findings(self, node: Node) -> list[tuple[str, str, list[str]]]:
         """The subject, cause and nodes of each finding in the cluster."""
-        report = json.loads(node.ask("/api/v1/findings").body)
+        report = node.program.wait_until(
+            lambda: json.loads(node.ask("/api/v1/findings").body),
+            "with the reports of all nodes",
+            holds=lambda report: not report["unknown"],
+        )
         return [(one["subject"], one["seen"].rpartition(": ")[2], one["nodes"]) for one in report["findings"]]
 
     def test_node_without_egress_is_named(self, nodes: list[Node]) -> None:

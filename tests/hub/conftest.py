@@ -11,7 +11,7 @@ from tests.support.forked import forked_peerd
 from tests.support.hub import Hub, running_hub
 from tests.support.hub_client import Client, ClientError, contents
 from tests.support.needs import CACHE
-from tests.support.nodes import Node, running_nodes, wait_until_agreed
+from tests.support.nodes import PATIENT, Node, running_nodes, wait_until_agreed
 
 REAL_MODEL = "sentence-transformers/all-MiniLM-L6-v2"
 TOKEN = "hf_" + "right" * 7
@@ -47,10 +47,16 @@ def nodes(hub: Hub, tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[N
         yield running
 
 
+@pytest.fixture(scope="module")
+def patient_nodes(hub: Hub, tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[Node]]:
+    with running_nodes(tmp_path_factory.mktemp("patient-nodes"), 3, *options(hub), *PATIENT) as running:
+        yield running
+
+
 @contextmanager
 def preheated_without_hub(folder: Path, models: Mapping[str, tuple[Mapping[str, bytes], str | None]]) -> Iterator[Node]:
     """Preheat one node, stop the hub, restart all nodes, and return another node. `models` has files and tokens."""
-    with running_hub() as hub, running_nodes(folder, 2, *options(hub)) as nodes:
+    with running_hub() as hub, running_nodes(folder, 2, *options(hub), *PATIENT) as nodes:
         for name, (files, token) in models.items():
             hub.repository(name, tokens=frozenset({token}) if token else None).push(files)
             arguments = ("preheat", "--node", nodes[0].netloc, "--nodes", "1", f"hf://{name}")

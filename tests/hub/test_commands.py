@@ -37,15 +37,15 @@ def test_each_kind_of_repository_is_pulled_for_an_outage(hub: Hub, nodes: list[N
         hub.start()
 
 
-def test_models_are_preheated_and_pulled(hub: Hub, nodes: list[Node]) -> None:
+def test_models_are_preheated_and_pulled(hub: Hub, patient_nodes: list[Node]) -> None:
     commit = hub.repository("org/preheated").push(FILES)
-    preheat = peerd(nodes[0], "preheat", "hf://org/preheated")
+    preheat = peerd(patient_nodes[0], "preheat", "hf://org/preheated")
     assert preheat.returncode == 0, preheat.stderr
     assert {one["state"] for one in json.loads(preheat.stdout)["nodes"]} == {"finished"}
     assert hub.copies(WEIGHTS) == 1
     hub.stop()
     try:
-        pull = peerd(nodes[2], "pull", "hf://org/preheated")
+        pull = peerd(patient_nodes[2], "pull", "hf://org/preheated")
     finally:
         hub.start()
     assert pull.returncode == 0, pull.stderr
@@ -55,29 +55,29 @@ def test_models_are_preheated_and_pulled(hub: Hub, nodes: list[Node]) -> None:
     assert "upstream" not in pulled["bytes_by_source"]
 
 
-def test_gated_model_is_copied_to_nodes_without_the_token(hub: Hub, nodes: list[Node]) -> None:
+def test_gated_model_is_copied_to_nodes_without_the_token(hub: Hub, patient_nodes: list[Node]) -> None:
     weights = WEIGHTS[::-1]
     wanted = {"config.json": b"{1}", "a b/c.json": b"{2}", "model.safetensors": weights}
     unwanted = {"model.bin": weights[1:], "onnx/config.json": b"{3}"}
     hub.repository("org/gated", tokens=frozenset({"hf_right"})).push(wanted | unwanted)
     arguments = ("hf://org/gated", "--include", "*.json", "--include", "*.safetensors", "--exclude", "onnx/")
-    preheat = peerd(nodes[0], "preheat", *arguments, token="hf_right")
+    preheat = peerd(patient_nodes[0], "preheat", *arguments, token="hf_right")
     assert preheat.returncode == 0, preheat.stderr
     assert [one["done_bytes"] for one in json.loads(preheat.stdout)["nodes"]] == [sum(map(len, wanted.values()))] * 3
     assert (hub.copies(weights), hub.copies(unwanted["model.bin"])) == (1, 0)
-    assert nodes[2].ask("/hf/org/gated/resolve/main/model.safetensors").status == 401
+    assert patient_nodes[2].ask("/hf/org/gated/resolve/main/model.safetensors").status == 401
     hub.stop()
     try:
-        with nodes[0].program.stopped(), nodes[1].program.stopped():
-            pull = peerd(nodes[2], "pull", *arguments, token="hf_right")
-            assert peerd(nodes[2], "pull", *arguments, token="hf_wrong").returncode == 1
+        with patient_nodes[0].program.stopped(), patient_nodes[1].program.stopped():
+            pull = peerd(patient_nodes[2], "pull", *arguments, token="hf_right")
+            assert peerd(patient_nodes[2], "pull", *arguments, token="hf_wrong").returncode == 1
     finally:
         hub.start()
-        for node in nodes:
+        for node in patient_nodes:
             node.program.wait_until(partial(node.sees_alive, 3), "seeing 3 members alive")
     assert pull.returncode == 0, pull.stderr
     assert len(json.loads(pull.stdout)["pulled"][0]["parts"]) == len(wanted)
-    for node in nodes:
+    for node in patient_nodes:
         for file in (node.program.log, *node.program.log.with_suffix("").rglob("*")):
             assert not file.is_file() or b"hf_right" not in file.read_bytes()
 

@@ -11,7 +11,7 @@ import pytest
 from tests.hub.conftest import REAL_MODEL, options
 from tests.support.hub import Hub
 from tests.support.hub_client import Client, ClientError, contents
-from tests.support.nodes import INSECURE, Node, end_node, joining, start_node
+from tests.support.nodes import INSECURE, PATIENT, Node, end_node, joining, start_node, wait_until_agreed
 
 pytestmark = pytest.mark.system
 
@@ -32,10 +32,10 @@ Clients = Callable[..., Client]
 
 @pytest.mark.smoke
 def test_model_is_downloaded_once_and_served_without_hub(
-    hub: Hub, nodes: list[Node], client: Clients, tmp_path: Path
+    hub: Hub, patient_nodes: list[Node], client: Clients, tmp_path: Path
 ) -> None:
     commit = hub.repository("org/model").push(MODEL)
-    calls = [client(node).begin("snapshot_download", repo_id="org/model") for node in nodes]
+    calls = [client(node).begin("snapshot_download", repo_id="org/model") for node in patient_nodes]
     for call in calls:
         folder = call.result()
         assert Path(folder).name == commit
@@ -43,14 +43,16 @@ def test_model_is_downloaded_once_and_served_without_hub(
     for path in LARGE:
         assert 1 <= hub.copies(MODEL[path]) <= 1.05, path
     assert not [target for _, target, _ in hub.requests if "xet" in target]
-    images = [json.loads(node.ask("/api/v1/images").body)["images"] for node in nodes]
+    images = [json.loads(node.ask("/api/v1/images").body)["images"] for node in patient_nodes]
     assert {image["name"] for one in images for image in one} == {f"{hub.url.removeprefix('http://')}/org/model"}
 
     hub.stop()
-    node = start_node(tmp_path, "node-4", "127.0.0.4", [*INSECURE, *joining(nodes[0], "static"), *options(hub)])
+    own = [*INSECURE, *joining(patient_nodes[0], "static"), *options(hub), *PATIENT]
+    node = start_node(tmp_path, "node-4", "127.0.0.4", own)
     try:
         node.program.wait_until_ready()
         node.program.wait_until(lambda: node.sees_alive(4), "seeing 4 members alive")
+        wait_until_agreed([*patient_nodes, node])
         folder = client(node).call("snapshot_download", repo_id="org/model")
     finally:
         end_node(node)
@@ -75,25 +77,25 @@ def test_real_model_is_unchanged(hub: Hub, nodes: list[Node], client: Clients, r
 
 
 @pytest.mark.smoke
-def test_gated_repository_requires_accepted_token(hub: Hub, nodes: list[Node], client: Clients) -> None:
+def test_gated_repository_requires_accepted_token(hub: Hub, patient_nodes: list[Node], client: Clients) -> None:
     weights = RNG.randbytes(3 << 20)
     hub.repository("org/gated", tokens=frozenset({"hf_right"})).push({"config.json": b"{}", "w.bin": weights})
-    for node in nodes[:2]:
+    for node in patient_nodes[:2]:
         folder = client(node, "hf_right").call("snapshot_download", repo_id="org/gated")
         assert contents(folder) == {"config.json": b"{}", "w.bin": weights}
     assert hub.copies(weights) == 1
 
     for token, status in ((None, 401), ("hf_wrong", 403)):
         with pytest.raises(ClientError, match="Access to model org/gated is restricted") as error:
-            client(nodes[0], token).call("hf_hub_download", repo_id="org/gated", filename="w.bin")
+            client(patient_nodes[0], token).call("hf_hub_download", repo_id="org/gated", filename="w.bin")
         assert error.value.name == "GatedRepoError"
         headers = {"Authorization": f"Bearer {token}"} if token else {}
-        for node in nodes:
+        for node in patient_nodes:
             reply = node.ask("/hf/org/gated/resolve/main/w.bin", method="HEAD", headers=headers)
             assert (reply.status, reply.headers["x-error-code"]) == (status, "GatedRepo")
             assert reply.headers["x-error-message"] == "Access to model org/gated is restricted."
     digest, registry = hashlib.sha256(weights).hexdigest(), hub.url.removeprefix("http://")
-    for node in nodes:
+    for node in patient_nodes:
         assert node.ask(f"/v2/org/gated/blobs/sha256:{digest}?ns={registry}").status == 404
         assert node.ask(f"/blobs/{hub.url}/org/gated/resolve/main/w.bin").status == 401
 

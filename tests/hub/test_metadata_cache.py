@@ -15,7 +15,7 @@ from tests.support.origin import Origin, always, file
 from tests.support.seeds import sized
 from tests.upstream.conversation import response
 
-pytestmark = [pytest.mark.system, pytest.mark.stress, pytest.mark.usefixtures("real_timeouts")]
+pytestmark = [pytest.mark.system, pytest.mark.stress]
 
 MIB, CLIENTS = 1 << 20, 24
 SIZE_MIB = sized(10, soak=20)

@@ -5,16 +5,15 @@ import json
 import random
 import socket
 import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from pathlib import Path
 
 import pytest
 
 from app.upstream.hub_api import BODY_BYTES_MAX
-from tests.hub.conftest import options
 from tests.support.hub import Hub
 from tests.support.hub_client import Client, contents
-from tests.support.nodes import Node, running_alone, running_nodes, wait_until_agreed
+from tests.support.nodes import Node, running_alone, wait_until_agreed
 from tests.support.origin import Origin, always
 from tests.upstream.conversation import Asked, Wire, response
 
@@ -23,11 +22,9 @@ pytestmark = pytest.mark.system
 TOKENS = frozenset({"hf_one", "hf_two"})
 
 
-@pytest.fixture(scope="module")
-def nodes(hub: Hub, tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[Node]]:
+@pytest.fixture(scope="module", autouse=True)
+def _hub_is_a_mirror(hub: Hub) -> None:
     hub.is_mirror = True
-    with running_nodes(tmp_path_factory.mktemp("nodes"), 2, *options(hub)) as running:
-        yield running
 
 
 @pytest.mark.parametrize("has_lists", [True, False])
@@ -42,13 +39,13 @@ def test_etag_that_is_not_the_sha256(
     assert reply.headers["docker-content-digest"] == f"sha256:{hashlib.sha256(weights).hexdigest()}"
 
 
-def test_large_private_file_without_sha256_is_cached(hub: Hub, nodes: list[Node]) -> None:
+def test_large_private_file_without_sha256_is_cached(hub: Hub, patient_nodes: list[Node]) -> None:
     weights, target = random.Random(1).randbytes(BODY_BYTES_MAX + 1), "/hf/org/large/resolve/main/w.bin"
     hub.has_lists = False
     hub.repository("org/large", tokens=TOKENS, is_private=True).push({"w.bin": weights})
-    for node, token in zip(nodes, sorted(TOKENS), strict=True):
+    for node, token in zip(patient_nodes[:2], sorted(TOKENS), strict=True):
         assert node.ask(target, headers={"Authorization": f"Bearer {token}"}).body == weights
-        wait_until_agreed(nodes)
+        wait_until_agreed(patient_nodes)
         assert [node.ask(one).status for one in (target, f"/blobs/{hub.url}{target[3:]}")] == [401, 401]
     assert hub.copies(weights) == 1
 

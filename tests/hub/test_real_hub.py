@@ -8,7 +8,7 @@ import pytest
 
 from tests.hub.conftest import REAL_MODEL
 from tests.support.hub_client import Client, contents
-from tests.support.nodes import AtLeast, running_nodes, wait_until_agreed
+from tests.support.nodes import PATIENT, AtLeast, running_nodes, wait_until_agreed
 
 pytestmark = [pytest.mark.system, pytest.mark.internet]
 
@@ -29,7 +29,7 @@ def test_second_node_does_not_download_from_the_hub(
     reachable_hub: str, real_model: dict[str, bytes], client: Callable[..., Client], new_folder: Callable[[], Path]
 ) -> None:
     weights_size = len(real_model["model.safetensors"])
-    with running_nodes(new_folder(), 2, "--hub", f"hf={reachable_hub}") as nodes:
+    with running_nodes(new_folder(), 2, "--hub", f"hf={reachable_hub}", *PATIENT) as nodes:
         for node in nodes:
             wait_until_agreed(nodes)
             folder = client(node).call("snapshot_download", repo_id=REAL_MODEL, allow_patterns=list(real_model))

@@ -10,7 +10,7 @@ from tests.hub.conftest import options
 from tests.hub.repositories import ACCEPTED, ALWAYS_ASKING, FILES, RIGHT, WRONG, document
 from tests.support.hub import Hub, running_hub
 from tests.support.hub_client import Client, contents
-from tests.support.nodes import Node, running_alone, running_nodes, wait_until_agreed
+from tests.support.nodes import PATIENT, Node, running_alone, running_nodes, wait_until_agreed
 
 pytestmark = pytest.mark.system
 
@@ -89,7 +89,7 @@ def test_small_file_of_another_node_must_match_the_listing(hub: Hub, nodes: list
 def test_gated_model_costs_the_hub_fewer_requests_than_a_client_alone(tmp_path: Path) -> None:
     files = {f"shard-{n}.safetensors": RNG.randbytes(150_000) for n in range(30)}
     files |= {f"small-{n}.json": b"%d" % n for n in range(13)} | {"README.md": b"#"}
-    with running_hub() as hub, running_nodes(tmp_path, 3, *options(hub), "--tag-ttl=30s") as nodes:
+    with running_hub() as hub, running_nodes(tmp_path, 3, *options(hub), "--tag-ttl=30s", *PATIENT) as nodes:
         hub.page_files = 1000
         hub.repository("org/llama", tokens=ACCEPTED).push(files)
 

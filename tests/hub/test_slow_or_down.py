@@ -17,15 +17,15 @@ from tests.hub.repositories import ACCEPTED, ALWAYS_ASKING, FILES, RIGHT, WRONG,
 from tests.support.forked import forked_peerd
 from tests.support.hub import Hub, running_hub
 from tests.support.hub_client import Client
-from tests.support.nodes import Node, running_alone, running_nodes, wait_until_agreed
+from tests.support.nodes import PATIENT, Node, running_alone, running_nodes, wait_until_agreed
 from tests.support.side_by_side import side_by_side
 
 pytestmark = pytest.mark.system
 
 
 @contextmanager
-def hub_and_nodes(folder: Path) -> Iterator[tuple[Hub, list[Node]]]:
-    with running_hub() as hub, running_nodes(folder, 2, *options(hub), *ALWAYS_ASKING) as nodes:
+def hub_and_nodes(folder: Path, *more: str) -> Iterator[tuple[Hub, list[Node]]]:
+    with running_hub() as hub, running_nodes(folder, 2, *options(hub), *ALWAYS_ASKING, *more) as nodes:
         yield hub, nodes
 
 
@@ -42,7 +42,7 @@ def outage(hub: Hub, nodes: list[Node]) -> Iterator[None]:
 
 @side_by_side
 def test_one_file_is_enough_to_answer_other_reads_in_an_outage(tmp_path: Path) -> None:
-    with hub_and_nodes(tmp_path) as (hub, nodes):
+    with hub_and_nodes(tmp_path, *PATIENT) as (hub, nodes):
         commit = hub.repository("org/known").push(FILES)
         assert nodes[0].ask("/hf/org/known/resolve/main/a%20b/c.txt").body == b"c"
         node = nodes[1]
@@ -103,7 +103,7 @@ def test_revoked_token_gets_nothing_in_an_outage(tmp_path: Path, kind: str) -> N
 
 @side_by_side
 def test_repository_that_is_gated_later_gives_only_its_card_in_an_outage(tmp_path: Path) -> None:
-    with hub_and_nodes(tmp_path) as (hub, nodes):
+    with hub_and_nodes(tmp_path, *PATIENT) as (hub, nodes):
         repository = hub.repository("org/later")
         files = f"/hf/org/later/resolve/{repository.push({**FILES, 'README.md': b'#'})}"
         assert [nodes[0].ask(f"{files}/{path}").status for path in ("config.json", "README.md")] == [200, 200]
@@ -132,7 +132,7 @@ def delaying(hub: Hub, part: str, seconds: float) -> Iterator[None]:
 
 @side_by_side
 def test_response_of_another_node_is_served_while_the_hub_hangs(tmp_path: Path) -> None:
-    with hub_and_nodes(tmp_path) as (hub, nodes):
+    with hub_and_nodes(tmp_path, *PATIENT) as (hub, nodes):
         hub.repository("org/card").push({"README.md": b"# Only a card"})
         assert nodes[0].ask("/hf/org/card/resolve/main/README.md").status == 200
         wait_until_agreed(nodes)

@@ -7,7 +7,7 @@ import pytest
 
 from tests.conftest import Cluster
 from tests.support.certificates import certify
-from tests.support.nodes import Node, running_alone
+from tests.support.nodes import PATIENT, Node, running_alone
 from tests.support.origin import Origin
 
 
@@ -33,3 +33,8 @@ def node(new_folder: Callable[[], Path], options: list[str]) -> Iterator[Node]:
 @pytest.fixture(scope="module")
 def nodes(cluster: Cluster) -> list[Node]:
     return cluster(3)
+
+
+@pytest.fixture(scope="module")
+def patient_nodes(cluster: Cluster) -> list[Node]:
+    return cluster(3, *PATIENT)

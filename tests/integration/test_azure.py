@@ -58,19 +58,19 @@ def azurite(new_folder: Callable[[], Path]) -> Iterator[Azurite]:
         yield found
 
 
-def test_three_nodes_read_a_blob_for_one_copy(azurite: Azurite, nodes: list[Node]) -> None:
+def test_three_nodes_read_a_blob_for_one_copy(azurite: Azurite, patient_nodes: list[Node]) -> None:
     name, data = "disks/one.img", made.content("azure", 6 * MIB + 17)
     azurite.upload(name, data)
-    for node in nodes:
+    for node in patient_nodes:
         with azurite.through(node, name) as blob:
             assert blob.download_blob(3 * MIB - 5, 100).readall() == data[3 * MIB - 5 : 3 * MIB + 95]
             assert blob.download_blob(max_concurrency=3).readall() == data
             assert blob.download_blob(5 * MIB).readall() == data[5 * MIB :]
             assert blob.get_blob_properties().size == len(data)
-        wait_until_agreed(nodes)
+        wait_until_agreed(patient_nodes)
     print(f"Azurite has sent {azurite.sent_bytes(name)} bytes of a blob with {len(data)}")
     assert len(data) <= azurite.sent_bytes(name) <= 1.1 * len(data)
-    with azurite.through(nodes[0], name, base64.b64encode(b"wrong").decode()) as blob:
+    with azurite.through(patient_nodes[0], name, base64.b64encode(b"wrong").decode()) as blob:
         with pytest.raises(HttpResponseError) as refusal:
             blob.download_blob()
         assert refusal.value.status_code == 403

@@ -17,7 +17,7 @@ from tests.support.nodes import Node
 from tests.support.origin import Origin, file
 from tests.upstream.conversation import Asked, Wire
 
-pytestmark = [pytest.mark.stress, pytest.mark.usefixtures("real_timeouts")]
+pytestmark = pytest.mark.stress
 
 NODES = 5
 ASKED_MAX = 2

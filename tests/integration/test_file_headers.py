@@ -11,7 +11,7 @@ from tests.access.pulls import NOW
 from tests.access.varying import AS_FILE, BY_TIME, HASH, TOKEN, body, choosing, downloads
 from tests.admin.conftest import client
 from tests.support import made
-from tests.support.nodes import Node, running_nodes, wait_until_agreed
+from tests.support.nodes import PATIENT, Node, running_nodes, wait_until_agreed
 from tests.support.origin import Origin, always, file
 from tests.support.waiting import wait_until
 from tests.upstream.conversation import response
@@ -32,12 +32,14 @@ DEFAULTS = (
 
 @pytest.mark.parametrize("vary", ["Origin", "Accept-Encoding, User-Agent"])
 @pytest.mark.parametrize("login", [{}, {"Authorization": "Basic bWFkZTp1cA=="}], ids=["public", "password"])
-def test_default_headers_cost_one_copy(origin: Origin, nodes: list[Node], vary: str, login: dict[str, str]) -> None:
+def test_default_headers_cost_one_copy(
+    origin: Origin, patient_nodes: list[Node], vary: str, login: dict[str, str]
+) -> None:
     path = f"/defaults/{len(vary)}/{len(login)}"
     data = made.content(path, SIZE)
     url = origin.at(path, file(data, ETag=BY_TIME, Vary=vary))
     for number, headers in enumerate(DEFAULTS):
-        assert body(nodes[number % len(nodes)], url, headers | login) == data
+        assert body(patient_nodes[number % len(patient_nodes)], url, headers | login) == data
     assert downloads(origin, path) == 1
 
 
@@ -50,13 +52,13 @@ def test_default_headers_cost_one_copy(origin: Origin, nodes: list[Node], vary: 
     ],
 )
 def test_header_selects_the_file(
-    origin: Origin, nodes: list[Node], name: str, etags: tuple[str, str], vary: str
+    origin: Origin, patient_nodes: list[Node], name: str, etags: tuple[str, str], vary: str
 ) -> None:
     path = f"/selected/{name}"
     usual, other = made.content(path, SIZE), made.content(f"other {path}", SIZE)
     scripts = file(usual, ETag=etags[0], Vary=vary), file(other, ETag=etags[1], Vary=vary)
     url = origin.at(path, choosing(lambda sent: scripts[sent.get(name.lower()) == "a/b"]))
-    for node in nodes:
+    for node in patient_nodes:
         assert [body(node, url, headers) for headers in ({}, {name: "a/b"}, {})] == [usual, other, usual]
     assert downloads(origin, path) == 2
 
@@ -188,7 +190,7 @@ def test_outage_after_a_restart(origin: Origin, tmp_path: Path) -> None:
         ),
     }
     revoked = {"PRIVATE-TOKEN": "revoked"}, {"Authorization": "revoked", "Accept-Language": "en"}
-    with running_nodes(tmp_path, 2, "--consent-ttl", "0s") as (first, second):
+    with running_nodes(tmp_path, 2, "--consent-ttl", "0s", *PATIENT) as (first, second):
         before = [
             ("asset", {}, b"{}"),
             ("asset", AS_FILE, asset),

@@ -8,7 +8,7 @@ import pytest
 
 from tests.support import made
 from tests.support.blob_store import BlobStore
-from tests.support.nodes import running_nodes
+from tests.support.nodes import PATIENT, running_nodes
 
 pytestmark = pytest.mark.system
 
@@ -17,7 +17,8 @@ SIZE = 12 << 20
 
 def test_crowd_still_shares_one_download(tmp_path: Path, blob_store: BlobStore) -> None:
     made.write(blob_store.files / "crowd", "crowd", SIZE)
-    with running_nodes(tmp_path, 3, "--cache-min-free", "1000TiB") as nodes, ThreadPoolExecutor(3) as clients:
+    options = "--cache-min-free", "1000TiB", *PATIENT
+    with running_nodes(tmp_path, 3, *options) as nodes, ThreadPoolExecutor(3) as clients:
         bodies = clients.map(lambda node: node.ask(f"/blobs/{blob_store.url}/crowd").body, nodes)
         assert set(bodies) == {made.content("crowd", SIZE)}
         assert sum(node.settled_metric("peerd_received_bytes_total", source="upstream") for node in nodes) < 1.5 * SIZE

@@ -10,7 +10,7 @@ import pytest
 from tests.conftest import Cluster
 from tests.support import made
 from tests.support.commands import skopeo
-from tests.support.nodes import Node, wait_until_agreed
+from tests.support.nodes import PATIENT, Node, wait_until_agreed
 from tests.support.oci import Image, blobs_of, hash_of, make_image
 from tests.support.registry import Registry
 from tests.support.seeds import sized
@@ -32,14 +32,24 @@ def image(new_folder: Callable[[], Path], registry: Registry) -> Image:
 
 
 @pytest.fixture(scope="module")
-def nodes(cluster: Cluster, registry: Registry) -> list[Node]:
-    return cluster(2, "--registry", f"reg.test={registry.url}", "--default-registry", "reg.test")
+def options(registry: Registry) -> list[str]:
+    return ["--registry", f"reg.test={registry.url}", "--default-registry", "reg.test"]
 
 
 @pytest.fixture(scope="module")
-def pulled(nodes: list[Node], image: Image, new_folder: Callable[[], Path]) -> dict[str, int]:
+def nodes(cluster: Cluster, options: list[str]) -> list[Node]:
+    return cluster(2, *options)
+
+
+@pytest.fixture(scope="module")
+def patient_nodes(cluster: Cluster, options: list[str]) -> list[Node]:
+    return cluster(2, *options, *PATIENT)
+
+
+@pytest.fixture(scope="module")
+def pulled(patient_nodes: list[Node], image: Image, new_folder: Callable[[], Path]) -> dict[str, int]:
     """The blobs that skopeo received through the first node, with their sizes."""
-    return copy(nodes[0], new_folder())
+    return copy(patient_nodes[0], new_folder())
 
 
 def copy(node: Node, folder: Path) -> dict[str, int]:
@@ -73,13 +83,13 @@ def test_skopeo_inspect(nodes: list[Node], image: Image) -> None:
 
 
 def test_second_node_serves_image_without_registry(
-    nodes: list[Node], pulled: dict[str, int], registry: Registry, tmp_path: Path
+    patient_nodes: list[Node], pulled: dict[str, int], registry: Registry, tmp_path: Path
 ) -> None:
-    wait_until_agreed(nodes)
+    wait_until_agreed(patient_nodes)
     with registry.program.stopped():
-        assert copy(nodes[1], tmp_path) == pulled
-        assert inspect(nodes[1], "--raw") == inspect(nodes[0], "--raw")
-    assert nodes[1].settled_metric("peerd_received_bytes_total", source="upstream") == 0
+        assert copy(patient_nodes[1], tmp_path) == pulled
+        assert inspect(patient_nodes[1], "--raw") == inspect(patient_nodes[0], "--raw")
+    assert patient_nodes[1].settled_metric("peerd_received_bytes_total", source="upstream") == 0
 
 
 def test_sha512_blob(nodes: list[Node], registry: Registry) -> None:

@@ -13,7 +13,7 @@ import pytest
 from tests.support import made
 from tests.support.commands import output_of
 from tests.support.forked import forked_peerd
-from tests.support.nodes import Node, running_alone, running_nodes, wait_until_agreed
+from tests.support.nodes import PATIENT, Node, running_alone, running_nodes, wait_until_agreed
 from tests.support.oci import CONFIG, LAYER, descriptor, document
 from tests.support.origin import Origin, always, file, then_close
 from tests.support.overlaybd import USER_AGENT
@@ -98,16 +98,22 @@ def options_for(origin: Origin) -> list[str]:
 
 
 @contextmanager
-def two_nodes(folder: Path, origin: Origin) -> Iterator[list[Node]]:
+def two_nodes(folder: Path, origin: Origin, *more: str) -> Iterator[list[Node]]:
     each = [["--hosts-dir", str(folder / f"hosts-{number}")] for number in range(2)]
     ttls = ("--tag-ttl", f"{TTL_SECONDS}s", "--consent-ttl", f"{TTL_SECONDS}s")
-    with running_nodes(folder, 2, *options_for(origin), *ttls, each=each) as nodes:
+    with running_nodes(folder, 2, *options_for(origin), *ttls, *more, each=each) as nodes:
         yield nodes
 
 
 @pytest.fixture(scope="module")
 def nodes(new_folder, origin: Origin) -> Iterator[list[Node]]:
     with two_nodes(new_folder(), origin) as nodes:
+        yield nodes
+
+
+@pytest.fixture(scope="module")
+def patient_nodes(new_folder, origin: Origin) -> Iterator[list[Node]]:
+    with two_nodes(new_folder(), origin, *PATIENT) as nodes:
         yield nodes
 
 
@@ -191,16 +197,16 @@ def test_cached_bytes_are_served_while_others_are_redirected(node: Node, busy_or
     assert len(busy_origin.asked_for(f"/blobs/{layer.digest}")) == attempts
 
 
-def test_peers_are_asked_while_upstream_fails(nodes: list[Node], request) -> None:
+def test_peers_are_asked_while_upstream_fails(patient_nodes: list[Node], request) -> None:
     layer = new_layer(request)
     with Origin.running() as store:
         url = f"{in_store(store, layer)}?X-Amz-Signature=first"
-        assert read(nodes[0], url, CHUNK, CHUNK + 100).correct
-        assert read(nodes[1], url, 2 * CHUNK, 2 * CHUNK + 100).correct
-        wait_until_agreed(nodes)
+        assert read(patient_nodes[0], url, CHUNK, CHUNK + 100).correct
+        assert read(patient_nodes[1], url, 2 * CHUNK, 2 * CHUNK + 100).correct
+        wait_until_agreed(patient_nodes)
         layer.status = 500
-        assert read(nodes[0], url, 0, 100).status == 307
-        assert read(nodes[0], url, 2 * CHUNK, 2 * CHUNK + 100).body == layer.data[2 * CHUNK : 2 * CHUNK + 100]
+        assert read(patient_nodes[0], url, 0, 100).status == 307
+        assert read(patient_nodes[0], url, 2 * CHUNK, 2 * CHUNK + 100).body == layer.data[2 * CHUNK : 2 * CHUNK + 100]
 
 
 # One blob, whichever way it is asked for
@@ -219,7 +225,9 @@ def test_layer_of_a_mirrored_registry_is_one_blob(node: Node, origin: Origin, re
 @pytest.mark.parametrize(
     "path", ["/blobs/{digest}?" + QUERIES["ghcr"], "/{name}?Expires=4102444800&Signature={}&Key-Pair-Id=K"]
 )
-def test_preheated_image_is_read_at_its_store(nodes: list[Node], origin: Origin, store: Origin, request, path) -> None:
+def test_preheated_image_is_read_at_its_store(
+    patient_nodes: list[Node], origin: Origin, store: Origin, request, path
+) -> None:
     layer, config = new_layer(request), json.dumps({"test": request.node.name}).encode()
     target = path.replace("{digest}", layer.digest).replace("{name}", layer.digest[-8:])
     store.at(target.partition("?")[0], layer)
@@ -227,10 +235,10 @@ def test_preheated_image_is_read_at_its_store(nodes: list[Node], origin: Origin,
     origin.blob(config)
     manifest = document(config=descriptor(CONFIG, config), layers=[descriptor(LAYER, layer.data)])
     image = f"{origin.netloc}/team/app@{origin.manifest('team/app', manifest)['digest']}"
-    output_of([forked_peerd(), "preheat", "--nodes", "1", "--node", f"http://{nodes[0].netloc}", image])
-    wait_until_agreed(nodes)
+    output_of([forked_peerd(), "preheat", "--nodes", "1", "--node", f"http://{patient_nodes[0].netloc}", image])
+    wait_until_agreed(patient_nodes)
 
-    for node in nodes:
+    for node in patient_nodes:
         reply = read(node, store.url + target.format("second"))
         assert reply.body == layer.data
         assert reply.headers["etag"] == f'"{hashlib.md5(layer.data).hexdigest()}"', "the store's, as without the blob"
@@ -265,11 +273,11 @@ def test_redirect_to_an_error_page_opens_no_blob(nodes: list[Node], origin: Orig
 
 
 @pytest.mark.parametrize("scheme", QUERIES)
-def test_signed_urls_are_shared(nodes: list[Node], store: Origin, request, scheme: str) -> None:
+def test_signed_urls_are_shared(patient_nodes: list[Node], store: Origin, request, scheme: str) -> None:
     layer = new_layer(request)
-    for node, secret in zip(nodes, ("first", "second"), strict=True):
+    for node, secret in zip(patient_nodes, ("first", "second"), strict=True):
         assert read(node, f"{in_store(store, layer)}?{QUERIES[scheme].format(secret)}").body == layer.data
-        wait_until_agreed(nodes)
+        wait_until_agreed(patient_nodes)
     assert layer.copies == 1
 
 
@@ -322,15 +330,15 @@ def test_stranger_gets_no_byte_of_a_private_layer(tmp_path: Path, way: str) -> N
 
 
 @pytest.mark.parametrize("wrong_copies", [1, 2])
-def test_wrong_byte_heals_on_all_nodes(nodes: list[Node], store: Origin, request, wrong_copies: int) -> None:
+def test_wrong_byte_heals_on_all_nodes(patient_nodes: list[Node], store: Origin, request, wrong_copies: int) -> None:
     layer = new_layer(request)
     layer.damaged = [with_wrong_byte(layer.data, CHUNK + number) for number in range(wrong_copies)]
     url = f"{in_store(store, layer)}?{QUERIES['ghcr']}"
-    assert read(nodes[0], url.format("first")).body == layer.damaged[0]
+    assert read(patient_nodes[0], url.format("first")).body == layer.damaged[0]
 
-    wait_until(lambda: read(nodes[0], url.format("first")).body == layer.data)
-    wait_until_agreed(nodes)
-    assert read(nodes[1], url.format("second")).body == layer.data
+    wait_until(lambda: read(patient_nodes[0], url.format("first")).body == layer.data)
+    wait_until_agreed(patient_nodes)
+    assert read(patient_nodes[1], url.format("second")).body == layer.data
     assert layer.copies == wrong_copies + 1
 
 
@@ -353,7 +361,7 @@ def test_wrong_byte_heals_if_the_signature_expires_during_prefetching(new_folder
         wait_until(lambda: read(node, url + "second", 0, 100).body == layer.data[:100])
 
 
-def test_path_that_only_looks_like_a_blob_is_fetched_twice(nodes: list[Node], store: Origin, request) -> None:
+def test_path_that_only_looks_like_a_blob_is_fetched_twice(patient_nodes: list[Node], store: Origin, request) -> None:
     layer = new_layer(request)
     url = store.at(f"/sha256/{'0' * 64}", layer) + "?X-Amz-Signature=first"
 
@@ -361,11 +369,11 @@ def test_path_that_only_looks_like_a_blob_is_fetched_twice(nodes: list[Node], st
         assert read(node, url).body == layer.data
         return node.program.log.read_text().count(f"hashes to {layer.digest}")
 
-    wait_until(lambda: checks(nodes[0]) == 2)
-    wait_until_agreed(nodes)
-    wait_until(lambda: checks(nodes[1]) == 1)
+    wait_until(lambda: checks(patient_nodes[0]) == 2)
+    wait_until_agreed(patient_nodes)
+    wait_until(lambda: checks(patient_nodes[1]) == 1)
     time.sleep(TTL_SECONDS + 0.5)
-    assert [checks(node) for node in nodes] == [2, 1]
+    assert [checks(node) for node in patient_nodes] == [2, 1]
     assert layer.copies == 2
 
 

@@ -24,14 +24,14 @@ def start_program(node: Node, url: str, data: bytes, reads: list[tuple[int, int]
         assert not file.problems
 
 
-def test_next_node_fetches_what_the_program_read_on_the_first(nodes: list[Node], blob_store: BlobStore) -> None:
-    first, second, _ = nodes
+def test_next_node_fetches_what_the_program_read_on_the_first(patient_nodes: list[Node], blob_store: BlobStore) -> None:
+    first, second, _ = patient_nodes
     url, data = blob_store.publish("in-turn", SIZE)
     start_program(first, url, data)
     first.wait_for_metric("peerd_cache_bytes", SIZE)
     assert next(line.count for line in blob_store.log() if line.count > 1) == BLOCK_BYTES
     assert blob_store.sent_of("/in-turn") < SIZE + 100
-    wait_until_agreed(nodes)
+    wait_until_agreed(patient_nodes)
 
     start_program(second, url, data, READS[:1])
     second.wait_for_metric("peerd_cache_bytes", SIZE)
@@ -40,11 +40,11 @@ def test_next_node_fetches_what_the_program_read_on_the_first(nodes: list[Node],
     assert blob_store.sent_of("/in-turn") < SIZE + 100
 
 
-def test_nodes_that_start_at_once_share_blocks(nodes: list[Node], blob_store: BlobStore) -> None:
+def test_nodes_that_start_at_once_share_blocks(patient_nodes: list[Node], blob_store: BlobStore) -> None:
     url, data = blob_store.publish("at-once", SIZE)
-    cached = [node.metric("peerd_cache_bytes") for node in nodes]
-    with ThreadPoolExecutor(len(nodes)) as programs:
-        list(programs.map(lambda node: start_program(node, url, data), nodes))
-    for node, before in zip(nodes, cached, strict=True):
+    cached = [node.metric("peerd_cache_bytes") for node in patient_nodes]
+    with ThreadPoolExecutor(len(patient_nodes)) as programs:
+        list(programs.map(lambda node: start_program(node, url, data), patient_nodes))
+    for node, before in zip(patient_nodes, cached, strict=True):
         node.wait_for_metric("peerd_cache_bytes", before + SIZE)
     assert blob_store.sent_of("/at-once") < 1.15 * SIZE, "the blocks of three nodes would be 0.39 copies"

@@ -13,7 +13,7 @@ from tests.support.nodes import Node, running_alone, running_nodes, wait_until_a
 from tests.support.origin import Origin, always
 from tests.support.registry import Registry
 
-pytestmark = [pytest.mark.system, pytest.mark.stress, pytest.mark.usefixtures("real_timeouts")]
+pytestmark = [pytest.mark.system, pytest.mark.stress]
 
 RATE = 1 << 20
 SIZE = 12 * RATE

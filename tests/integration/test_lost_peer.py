@@ -16,7 +16,7 @@ from tests.support.seeds import sized
 from tests.support.waiting import wait_until
 from tests.support.wire import End
 
-pytestmark = [pytest.mark.system, pytest.mark.usefixtures("real_timeouts")]
+pytestmark = pytest.mark.system
 
 MIB = 1 << 20
 SIZE = 128 * MIB

@@ -13,7 +13,7 @@ from tests.conftest import Cluster
 from tests.support import made
 from tests.support.commands import completed
 from tests.support.forked import forked_peerd
-from tests.support.nodes import Node
+from tests.support.nodes import PATIENT, Node
 from tests.support.oci import CONFIG, INDEX, LAYER, MANIFEST, descriptor, document
 from tests.support.origin import Origin, always, file
 from tests.support.registry import Registry
@@ -162,7 +162,8 @@ def test_manifest_that_upstream_has_only_by_tag(nodes: list[Node], origin: Origi
             assert node.ask(f"{path}?ns=reg.test").body == data
 
 
-def test_first_response_reports_source_of_manifest(nodes: list[Node], origin: Origin) -> None:
+def test_first_response_reports_source_of_manifest(cluster: Cluster, origin: Origin) -> None:
+    nodes = cluster(2, "--registry", f"reg.test={origin.url}", *PATIENT)
     paths, size = [], 0
     for tag in TAGS:
         data = manifest_of(f"source of {tag}")

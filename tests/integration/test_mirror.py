@@ -16,8 +16,7 @@ import pytest
 from app.containerd.mirrors.hosts_toml import Mirror, install
 from tests.conftest import Cluster
 from tests.support import made
-from tests.support.long_timeouts import REAL_TIMEOUTS
-from tests.support.nodes import Node, running_alone, wait_until_agreed
+from tests.support.nodes import PATIENT, Node, running_alone, wait_until_agreed
 from tests.support.origin import Origin, always
 from tests.support.ports import free_port
 from tests.support.wire import Reply
@@ -49,8 +48,7 @@ def options(origin: Origin, busy_origin: Origin) -> list[str]:
 @pytest.fixture(scope="module")
 def hasty_node(new_folder: Callable[[], Path], options: list[str]) -> Iterator[Node]:
     """For requests that must fail. Its time-out gives the same status as upstream's failure, only sooner."""
-    around = ("env", f"{REAL_TIMEOUTS}=1")
-    with running_alone(new_folder(), *options, "--mirror-timeout", "1s", around=around) as node:
+    with running_alone(new_folder(), *options, "--mirror-timeout", "1s") as node:
         yield node
 
 
@@ -303,7 +301,7 @@ def test_clients_without_fallback_wait_for_slow_layer(
 
 
 def test_nodes_share_cached_blobs(cluster: Cluster, origin: Origin) -> None:
-    nodes = cluster(2, "--default-registry", "origin.test", "--registry", f"origin.test={origin.url}")
+    nodes = cluster(2, "--default-registry", "origin.test", "--registry", f"origin.test={origin.url}", *PATIENT)
     blobs = [blob_at(origin, f"shared {number}") for number in range(8)]
     for path, data in blobs:
         assert nodes[0].ask(path).body == data

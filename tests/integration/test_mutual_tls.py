@@ -12,7 +12,7 @@ from tests.conftest import Cluster
 from tests.security.certificates import client_context
 from tests.support import made
 from tests.support.certificates import certify, tls_options
-from tests.support.nodes import AtLeast, Node, wait_until_agreed
+from tests.support.nodes import PATIENT, AtLeast, Node, wait_until_agreed
 from tests.support.registry import Registry
 
 pytestmark = pytest.mark.system
@@ -29,8 +29,12 @@ def another_authority(new_folder: Callable[[], Path]) -> Path:
 
 
 @pytest.fixture(scope="module")
-def nodes(cluster: Cluster, authority: Path, registry: Registry) -> list[Node]:
-    trust = [tls_options(authority, name) for name in ("node-1", "node-2")]
+def trust(authority: Path) -> list[list[str]]:
+    return [tls_options(authority, name) for name in ("node-1", "node-2")]
+
+
+@pytest.fixture(scope="module")
+def nodes(cluster: Cluster, trust: list[list[str]], registry: Registry) -> list[Node]:
     return cluster(2, "--registry", f"reg.test={registry.url}", trust=trust)
 
 
@@ -49,9 +53,8 @@ def received(node: Node, target: str, tls: ssl.SSLContext | None) -> bytes:
     return got
 
 
-@pytest.fixture(scope="module")
-def shared(nodes: list[Node], registry: Registry) -> tuple[str, bytes]:
-    """The digest and the bytes of a blob that the first node has cached."""
+def cache_blob(nodes: list[Node], registry: Registry) -> tuple[str, bytes]:
+    """Download a blob to the first node. Returns its digest and its bytes."""
     data = made.content("over mutual TLS", SIZE)
     digest = registry.push_blob("team/app", data)
     assert nodes[0].ask(f"/v2/team/app/blobs/{digest}?ns=reg.test").body == data
@@ -59,9 +62,15 @@ def shared(nodes: list[Node], registry: Registry) -> tuple[str, bytes]:
     return digest, data
 
 
+@pytest.fixture(scope="module")
+def shared(nodes: list[Node], registry: Registry) -> tuple[str, bytes]:
+    return cache_blob(nodes, registry)
+
+
 @pytest.mark.smoke
-def test_nodes_exchange_chunks(nodes: list[Node], shared: tuple[str, bytes], registry: Registry) -> None:
-    digest, data = shared
+def test_nodes_exchange_chunks(cluster: Cluster, trust: list[list[str]], registry: Registry) -> None:
+    nodes = cluster(2, "--registry", f"reg.test={registry.url}", *PATIENT, trust=trust)
+    digest, data = cache_blob(nodes, registry)
     with registry.program.stopped():
         reply = nodes[1].ask(f"/v2/team/app/blobs/{digest}?ns=reg.test")
     assert reply.correct

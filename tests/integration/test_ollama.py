@@ -13,7 +13,7 @@ import pytest
 from tests.support.commands import completed
 from tests.support.conda_programs import conda_folder
 from tests.support.made import content, digest_of
-from tests.support.nodes import Node, running_alone, running_nodes, wait_until_agreed
+from tests.support.nodes import PATIENT, Node, running_alone, running_nodes, wait_until_agreed
 from tests.support.oci import document
 from tests.support.origin import Origin, always, file
 from tests.support.ports import free_port
@@ -113,6 +113,12 @@ def nodes(new_folder: Callable[[], Path], registries: dict[str, ModelRegistry]) 
         yield nodes
 
 
+@pytest.fixture(scope="module")
+def patient_nodes(new_folder: Callable[[], Path], registries: dict[str, ModelRegistry]) -> Iterator[list[Node]]:
+    with running_nodes(new_folder(), 2, *options_for(registries), *PATIENT) as nodes:
+        yield nodes
+
+
 @pytest.mark.parametrize(
     ("registry", "repository", "name", "media_type", "size"),
     [
@@ -124,7 +130,7 @@ def nodes(new_folder: Callable[[], Path], registries: dict[str, ModelRegistry]) 
 def test_two_nodes_pull_one_copy(
     *,
     ollamas: list[Ollama],
-    nodes: list[Node],
+    patient_nodes: list[Node],
     registries: dict[str, ModelRegistry],
     registry: str,
     repository: str,
@@ -134,13 +140,15 @@ def test_two_nodes_pull_one_copy(
 ) -> None:
     upstream = registries[registry]
     blobs = upstream.publish(repository, "Q4_K_M", media_type, size)
-    for ollama, node in zip(ollamas, nodes, strict=True):
+    for ollama, node in zip(ollamas, patient_nodes, strict=True):
         pulled = ollama.pull(f"{node.netloc}/{name}:Q4_K_M")
         assert pulled.returncode == 0, pulled.stderr[-500:]
         assert ollama.has(blobs)
-        wait_until_agreed(nodes)
+        wait_until_agreed(patient_nodes)
     for digest, data in blobs.items():
-        assert 0 <= upstream.sent[digest] - len(data) <= len(nodes)  # A node may ask for one byte, to learn the size.
+        assert (
+            0 <= upstream.sent[digest] - len(data) <= len(patient_nodes)
+        )  # A node may ask for one byte, to learn the size.
 
 
 def test_default_registry_replaces_ollamas(

@@ -1,5 +1,7 @@
 """Files that upstream replaces while nodes read them."""
 
+from functools import partial
+
 import pytest
 
 from tests.conftest import Cluster
@@ -18,7 +20,8 @@ MIB = 1 << 20
 
 @pytest.fixture(scope="module")
 def nodes(cluster: Cluster) -> list[Node]:
-    return cluster(3, "--no-prefetch")
+    """They never notice a new version by the mere passing of time."""
+    return cluster(3, "--no-prefetch", "--tag-ttl", "1h")
 
 
 def test_new_version_is_served_after_one_aborted_response(nodes: list[Node], origin: Origin) -> None:
@@ -39,6 +42,11 @@ def test_new_version_is_served_after_one_aborted_response(nodes: list[Node], ori
     resumed = nodes[0].ask(target, headers={"Range": f"bytes={len(first.body)}-"})
     assert resumed.status == 412, "wget would append the new version to the old one"
     for node in nodes:
+        node.program.wait_until(
+            partial(node.ask, target, method="HEAD"),
+            "told of the version",
+            holds=lambda head: head.headers["etag"] == '"1"',
+        )
         reply = node.ask(target)
         assert (node.name, reply.correct, reply.body == versions[1]) == (node.name, True, True)
     for range_ in (f"bytes={len(first.body)}-{4 * MIB - 1}", "bytes=100-"):

@@ -15,7 +15,7 @@ import pytest
 from tests.conftest import Cluster
 from tests.support import made
 from tests.support.needs import installed
-from tests.support.nodes import INSECURE, Node, end_node, joining, start_node, wait_until_agreed
+from tests.support.nodes import INSECURE, PATIENT, Node, end_node, joining, start_node, wait_until_agreed
 from tests.support.registry import Registry
 from tests.support.tables import Figures
 from tests.support.waiting import wait_until
@@ -29,8 +29,18 @@ GOAL_MULTIPLE = 10
 
 
 @pytest.fixture(scope="module")
-def nodes(cluster: Cluster, registry: Registry) -> list[Node]:
-    return cluster(3, "--registry", f"reg.test={registry.url}", membership="serf")
+def options(registry: Registry) -> list[str]:
+    return ["--registry", f"reg.test={registry.url}"]
+
+
+@pytest.fixture(scope="module")
+def nodes(cluster: Cluster, options: list[str]) -> list[Node]:
+    return cluster(3, *options, membership="serf")
+
+
+@pytest.fixture(scope="module")
+def patient_nodes(cluster: Cluster, options: list[str]) -> list[Node]:
+    return cluster(3, *options, *PATIENT, membership="serf")
 
 
 def agent_of(node: Node) -> int:
@@ -93,32 +103,32 @@ def pushed(registry: Registry, nodes: list[Node], what: str) -> tuple[str, bytes
 
 
 @pytest.mark.smoke
-def test_nodes_find_each_other_through_one_address(nodes: list[Node], registry: Registry) -> None:
-    target, data = pushed(registry, nodes, "found by Serf")
+def test_nodes_find_each_other_through_one_address(patient_nodes: list[Node], registry: Registry) -> None:
+    target, data = pushed(registry, patient_nodes, "found by Serf")
     with registry.program.stopped():
-        for node in nodes[1:]:
+        for node in patient_nodes[1:]:
             assert node.ask(target).body == data
 
 
 def test_killed_agent_is_replaced_without_failed_requests(
-    nodes: list[Node], registry: Registry, figures: Figures
+    patient_nodes: list[Node], registry: Registry, figures: Figures
 ) -> None:
-    target, data = pushed(registry, nodes, "while an agent is away")
-    victim = nodes[1]
+    target, data = pushed(registry, patient_nodes, "while an agent is away")
+    victim = patient_nodes[1]
     agent = agent_of(victim)
     assert agent, "Serf must run"
-    with registry.program.stopped(), Clients(nodes, target, data) as clients:
+    with registry.program.stopped(), Clients(patient_nodes, target, data) as clients:
         os.kill(agent, signal.SIGKILL)
         seconds = timed(lambda: agent_of(victim) not in (0, agent), 15)
         asked = clients.answered
         wait_until(lambda: clients.answered > asked + 100)
-        assert all(node.sees_alive(3) for node in nodes)
+        assert all(node.sees_alive(3) for node in patient_nodes)
     assert clients.wrong == []
     figures("Serf", {"what": "killed agent is replaced", "seconds": f"{seconds:.2f}"})
     # The new agent has joined the cluster.
-    later, more = pushed(registry, [victim, nodes[2]], "told after the agent came back")
+    later, more = pushed(registry, [victim, patient_nodes[2]], "told after the agent came back")
     with registry.program.stopped():
-        assert nodes[2].ask(later).body == more
+        assert patient_nodes[2].ask(later).body == more
 
 
 def test_killed_node_can_rejoin_at_other_address(

@@ -15,7 +15,7 @@ from tests.support.nodes import Node
 from tests.support.origin import Origin
 from tests.upstream.conversation import Asked, Wire, part
 
-pytestmark = [pytest.mark.system, pytest.mark.usefixtures("real_timeouts")]
+pytestmark = pytest.mark.system
 
 KIB = 1 << 10
 PIECE = 512 * KIB

@@ -10,7 +10,7 @@ from tests.conftest import Cluster
 from tests.support import made
 from tests.support.blob_store import BlobStore
 from tests.support.events import events_of
-from tests.support.nodes import Node
+from tests.support.nodes import PATIENT, Node
 from tests.support.registry import Registry
 
 pytestmark = pytest.mark.system
@@ -22,8 +22,18 @@ first bytes."""
 
 
 @pytest.fixture(scope="module")
-def nodes(cluster: Cluster, registry: Registry) -> list[Node]:
-    return cluster(3, "--registry", f"reg.test={registry.url}", "--tag-ttl", "1s")
+def options(registry: Registry) -> list[str]:
+    return ["--registry", f"reg.test={registry.url}", "--tag-ttl", "1s"]
+
+
+@pytest.fixture(scope="module")
+def nodes(cluster: Cluster, options: list[str]) -> list[Node]:
+    return cluster(3, *options)
+
+
+@pytest.fixture(scope="module")
+def patient_nodes(cluster: Cluster, options: list[str]) -> list[Node]:
+    return cluster(3, *options, *PATIENT)
 
 
 def download(nodes: list[Node], target: str, data: bytes) -> None:
@@ -48,14 +58,14 @@ def image_in_events(node: Node, name: str, holds: Callable[[dict[str, Any]], boo
     ("path", "query", "shown"), [("/disk.img", "", "/disk.img"), ("/signed.img", "?sig=secret&sv=2024-01-01", "")]
 )
 def test_file_on_three_nodes_is_one_copy(
-    nodes: list[Node], blob_store: BlobStore, path: str, query: str, shown: str
+    patient_nodes: list[Node], blob_store: BlobStore, path: str, query: str, shown: str
 ) -> None:
     """The path of a file that needs a signature is not shown to all clients."""
     data = made.content(path, SIZE)
     (blob_store.files / path[1:]).write_bytes(data)
-    download(nodes, f"/blobs/{blob_store.url}{path}{query}", data)
+    download(patient_nodes, f"/blobs/{blob_store.url}{path}{query}", data)
     name = f"127.0.0.1:{blob_store.port}{shown}"
-    for node in nodes:
+    for node in patient_nodes:
         image = image_in_events(node, name, lambda image: bool(image["distinct_bytes"] == SIZE))
         assert image["size_bytes"] == SIZE
         logged = blob_store.sent_of(path)
@@ -65,22 +75,24 @@ def test_file_on_three_nodes_is_one_copy(
         assert b"secret" not in node.ask("/api/v1/images").body
 
 
-def test_second_pull_after_purge_is_second_copy(nodes: list[Node], registry: Registry) -> None:
+def test_second_pull_after_purge_is_second_copy(patient_nodes: list[Node], registry: Registry) -> None:
     layers = [made.content(f"layer {number}", SIZE // 4) for number in range(2)]
     digests = [registry.push_blob("team/app", layer) for layer in layers]
 
     def pull() -> None:
         for digest, layer in zip(digests, layers, strict=True):
-            download(nodes, f"/v2/team/app/blobs/{digest}?ns=reg.test", layer)
+            download(patient_nodes, f"/v2/team/app/blobs/{digest}?ns=reg.test", layer)
 
     pull()
     size = sum(map(len, layers))
-    once = image_in_events(nodes[1], "reg.test/team/app", lambda image: bool(image["distinct_bytes"] == size))
+    once = image_in_events(patient_nodes[1], "reg.test/team/app", lambda image: bool(image["distinct_bytes"] == size))
     assert once["copies"] < 1.05
     for digest in digests:
-        assert nodes[0].ask(f"/api/v1/contents/{digest}?all_nodes=true", method="DELETE").status == 200
+        assert patient_nodes[0].ask(f"/api/v1/contents/{digest}?all_nodes=true", method="DELETE").status == 200
     pull()
-    twice = image_in_events(nodes[1], "reg.test/team/app", lambda image: bool(image["upstream_bytes"] >= 2 * size))
+    twice = image_in_events(
+        patient_nodes[1], "reg.test/team/app", lambda image: bool(image["upstream_bytes"] >= 2 * size)
+    )
     assert twice["distinct_bytes"] == twice["size_bytes"] == size
     logged = sum(map(registry.sent_of, digests))
     assert logged * (1 - PROBES) <= twice["upstream_bytes"] <= logged

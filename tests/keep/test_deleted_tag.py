@@ -7,6 +7,7 @@ import pytest
 
 from tests.containerd.fleet import running_fleet
 from tests.keep.lists import QUICK, goals, write_list
+from tests.support.nodes import PATIENT
 from tests.support.oci import build_image
 
 pytestmark = pytest.mark.system
@@ -14,7 +15,8 @@ pytestmark = pytest.mark.system
 
 def test_image_outlives_containerds_copy_and_the_registry(tmp_path: Path) -> None:
     image, config = build_image(seed="kept", layers=2, layer_size=100_000), tmp_path / "peerd.yaml"
-    with running_fleet(tmp_path, 2, *write_list(config, []), *QUICK, own={"a": ["--node-label", "seed=yes"]}) as fleet:
+    options = *write_list(config, []), *QUICK, *PATIENT
+    with running_fleet(tmp_path, 2, *options, own={"a": ["--node-label", "seed=yes"]}) as fleet:
         seed, other = fleet.machines
         name = fleet.registry.publish(image, "vendor/app")
         seed.pull(name, mirrored=False)

@@ -17,7 +17,7 @@ from tests.keep.lists import QUICK, STORAGE_OF_HUB, goals, peerd, wait, write_li
 from tests.support.hub import running_hub
 from tests.support.hub_client import Client, contents
 from tests.support.made import content
-from tests.support.nodes import INSECURE, Node, end_node, joining, running_nodes, start_node
+from tests.support.nodes import INSECURE, PATIENT, Node, end_node, joining, running_nodes, start_node
 from tests.support.registry import AUTHORIZATION, PASSWORD, USER, Registry, running_registry
 from tests.support.waiting import wait_until
 from tests.support.wire import Wire
@@ -85,6 +85,7 @@ def replaced(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
         options = [
             *write_list(folder / "peerd.yaml", []),
             *QUICK,
+            *PATIENT,
             *STORAGE_OF_HUB,
             *("--registry", " ".join(f"{name}.test={one.url}" for name, one in registries.items())),
             *("--hub", f"hf={hub.url}"),

@@ -15,7 +15,7 @@ from tests.kubernetes.fake_server import NAMESPACE, FakeApiServer
 from tests.kubernetes.kube_apiserver import KubeApiserver
 from tests.support.blob_store import BlobStore
 from tests.support.commands import output_of
-from tests.support.nodes import INSECURE, Node, end_node, start_node
+from tests.support.nodes import INSECURE, Node, end_node, share_a_file, start_node
 
 TAINT = "example.com/peerd"
 EVENTS = f"/api/v1/namespaces/{NAMESPACE}/events"
@@ -96,9 +96,7 @@ def test_events_of_two_nodes(server: Server, two_nodes: tuple[Node, Node], blob_
     first, second = two_nodes
     for node in two_nodes:
         wait_for_events(server, node, "P2PInitializing", "P2PConnected")
-    url, data = blob_store.publish("shared", 3 << 20)
-    assert fetch(first, url) == data
-    assert fetch(second, url) == data
+    share_a_file(first, second, blob_store)
     wait_for_events(server, second, "P2PActive")
     first.program.end()
     wait_for_events(server, first, "P2PDisconnected")
@@ -168,9 +166,7 @@ def test_events_during_outage_are_written_once(
         fake_server.stop()
     else:
         fake_server.faults.drops_responses = True
-    url, data = blob_store.publish("meanwhile", 2 << 20)
-    assert fetch(first, url) == data
-    assert fetch(second, url) == data, "downloads do not need the API server"
+    share_a_file(first, second, blob_store)  # Downloads do not need the API server.
     second.program.wait_for_log("queued the Kubernetes event P2PActive")
     with first.program.stopped():
         second.program.wait_for_log("queued the Kubernetes event P2PDisconnected")

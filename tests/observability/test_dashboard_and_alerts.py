@@ -56,8 +56,6 @@ from tests.support.registry import Registry
 from tests.support.side_by_side import side_by_side
 from tests.support.trap import FORBIDDEN_HOST, trap
 
-pytestmark = pytest.mark.usefixtures("real_timeouts")
-
 MIB = 1 << 20
 
 ADDRESSES = {f"node-{number}": f"127.0.0.{number}" for number in (1, 2, 3)}

@@ -16,7 +16,7 @@ from tests.conftest import Cluster
 from tests.observability.prometheus import ROOT, promtool
 from tests.support import made
 from tests.support.blob_store import BlobStore
-from tests.support.nodes import AtLeast, Node, wait_until_agreed
+from tests.support.nodes import AtLeast, Node, share_a_file, wait_until_agreed
 from tests.support.registry import AUTHORIZATION, Registry
 from tests.support.trap import FORBIDDEN_HOST, trap
 
@@ -100,6 +100,7 @@ def nodes(cluster: Cluster, htpasswd_registry: Registry, blob_store: BlobStore) 
             assert node.ask(f"/blobs/{blob_store.url}/{file}?sig=secret-signature").correct
         with trap() as port:
             assert node.ask(f"/blobs/http://{FORBIDDEN_HOST}:{port}/file").status == 403
+    share_a_file(*nodes, blob_store)
     # A client can have the last byte before the node has measured the source's response.
     for source in ("peer", "upstream"):
         nodes[1].wait_for_metric(f"peerd_{source}_response_speed_mib_per_second_count", AtLeast(1))

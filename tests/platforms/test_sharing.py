@@ -12,13 +12,14 @@ import pytest
 
 from app.containerd.mirrors.watcher import MirrorWatcher
 from app.settings import Settings, load_settings
+from tests.conftest import Cluster
 from tests.containerd.folders import write_files
 from tests.containerd.kubelet import pull_image
 from tests.containerd.releases import Programs, containerd_1, containerd_2
 from tests.platforms.platforms import FOLDER, PLATFORMS, Platform
 from tests.support.commands import completed
 from tests.support.machine import Machine, machine
-from tests.support.nodes import AtLeast, Node, running_nodes, wait_until_agreed
+from tests.support.nodes import PATIENT, AtLeast, Node, wait_until_agreed
 from tests.support.oci import OciImage, build_image
 from tests.support.registry import PASSWORD, USER, Registry, running_registry
 from tests.support.seeds import sized
@@ -120,10 +121,19 @@ def keys(new_folder: Callable[[], Path]) -> Path:
 
 
 @pytest.fixture(scope="module")
-def nodes(new_folder: Callable[[], Path], stores: dict[str, PublishedRegistry], keys: Path) -> Iterator[list[Node]]:
-    options = [f"--registry={store.registry.netloc}={store.registry.url}" for store in stores.values()]
-    with running_nodes(new_folder(), 2, *options, f"--hosts-dir={keys}") as nodes:
-        yield nodes
+def options(stores: dict[str, PublishedRegistry], keys: Path) -> list[str]:
+    registries = [f"--registry={store.registry.netloc}={store.registry.url}" for store in stores.values()]
+    return [*registries, f"--hosts-dir={keys}"]
+
+
+@pytest.fixture(scope="module")
+def nodes(cluster: Cluster, options: list[str]) -> list[Node]:
+    return cluster(2, *options)
+
+
+@pytest.fixture(scope="module")
+def patient_nodes(cluster: Cluster, options: list[str]) -> list[Node]:
+    return cluster(2, *options, *PATIENT)
 
 
 @pytest.fixture(scope="module", params=[one for one in PLATFORMS if one.files in DOCUMENTED], ids=lambda one: one.files)
@@ -142,7 +152,7 @@ def kubelet(request: pytest.FixtureRequest, new_folder: Callable[[], Path], keys
 
 @pytest.fixture(scope="module")
 def pulled(
-    kubelet: Kubelet, stores: dict[str, PublishedRegistry], nodes: list[Node]
+    kubelet: Kubelet, stores: dict[str, PublishedRegistry], patient_nodes: list[Node]
 ) -> dict[str, tuple[OciImage, str]]:
     """An image for each kind of access, and its name. containerd has pulled it through the first node."""
     images = {}
@@ -150,9 +160,9 @@ def pulled(
         store = stores[access]
         image = build_image(seed=f"{kubelet.name}/{access}", layers=1, layer_size=LAYER_BYTES)
         images[access] = image, store.publish(image, f"on/{kubelet.name}")
-        kubelet.run(kubelet.mirrors(store.registry, nodes[0]).start)
+        kubelet.run(kubelet.mirrors(store.registry, patient_nodes[0]).start)
         kubelet.pull(images[access][1], *store.credential)
-    wait_until_agreed(nodes)
+    wait_until_agreed(patient_nodes)
     return images
 
 
@@ -161,10 +171,10 @@ def test_second_pull_comes_from_peer(
     access: str,
     kubelet: Kubelet,
     stores: dict[str, PublishedRegistry],
-    nodes: list[Node],
+    patient_nodes: list[Node],
     pulled: dict[str, tuple[OciImage, str]],
 ) -> None:
-    store, node, (image, name) = stores[access], nodes[1], pulled[access]
+    store, node, (image, name) = stores[access], patient_nodes[1], pulled[access]
     kubelet.run(kubelet.mirrors(store.registry, node).start)
     size = sum(map(len, image.blobs.values()))
     with node.counting("peerd_received_bytes_total", AtLeast(0.95 * size), source="peer"):

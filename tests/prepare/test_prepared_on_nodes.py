@@ -20,6 +20,7 @@ from tests.containerd.network import Host
 from tests.containerd.releases import containerd_1, containerd_2
 from tests.support.commands import completed
 from tests.support.forked import forked_peerd
+from tests.support.nodes import PATIENT
 from tests.support.oci import OciImage, image_of, random_layer
 from tests.support.registry import PASSWORD, USER
 
@@ -59,6 +60,7 @@ def fleet(new_folder: Callable[[], Path]) -> Iterator[Fleet]:
         *("--prepare", f"{HELD_NAME}/held"),
         *("--registry", f"{HELD_NAME}=http://198.18.0.100:{HELD_PORT}"),
         *("--hosts", HELD_NAME),
+        *PATIENT,
     )
     with running_fleet(new_folder(), 5, *options, with_password=True, by_api="c", containerd=containerd) as fleet:
         for machine in fleet.machines:

@@ -1,6 +1,5 @@
 """A token in the path of a URL reaches no list, log or file. Only a client with the node's key sees the path."""
 
-import json
 from collections.abc import Iterator
 from pathlib import Path
 from urllib.parse import quote
@@ -11,7 +10,7 @@ from app.api_client import api
 from tests.admin.conftest import client, wait_until_ended
 from tests.keep.lists import QUICK, wait, write_list
 from tests.support.certificates import certify
-from tests.support.nodes import running_nodes
+from tests.support.nodes import Node, running_nodes
 from tests.support.origin import Origin, always, file
 from tests.upstream.conversation import response
 
@@ -25,6 +24,16 @@ LISTS = ("items", "items?all_nodes=true", "contents", "transfers", "images", "go
 def origin() -> Iterator[Origin]:
     with Origin.running() as running:
         yield running
+
+
+def names_in_cluster(node: Node, key: bytes | None) -> set[str | None]:
+    """Repeats the request until all nodes have answered in time."""
+    listed = node.program.wait_until(
+        lambda: api.items(client(node), all_nodes=True, limit=10, key=key),
+        "listing all nodes",
+        holds=lambda listed: not listed.missing,
+    )
+    return {one.name for one in listed.items}
 
 
 def test_only_a_client_with_the_key_sees_the_path(origin: Origin, tmp_path: Path) -> None:
@@ -46,10 +55,9 @@ def test_only_a_client_with_the_key_sees_the_path(origin: Origin, tmp_path: Path
 
         shown = [node.ask(f"/api/v1/{one}").body.decode() for node in nodes for one in LISTS]
         key = (tmp_path / "certs/node-2.key").read_bytes()
-        assert {one.name for one in api.items(client(second), all_nodes=True, limit=10, key=key).items} == {read, kept}
+        assert names_in_cluster(second, key) == {read, kept}
         assert api.goals(client(second), key=key).goals[0].name == kept
-        names = {one["name"] for one in json.loads(second.ask("/api/v1/items?all_nodes=true").body)["items"]}
-        assert names == {f"{origin.url}/…/read", f"{origin.url}/…/kept"}
+        assert names_in_cluster(second, None) == {f"{origin.url}/…/read", f"{origin.url}/…/kept"}
 
         shown += [preheat.model_dump_json(), api.purge(client(first), read, all_nodes=False).model_dump_json()]
     assert [text for text in shown if TOKEN in text] == []

@@ -20,7 +20,7 @@ from tests.support.certificates import certify
 from tests.support.commands import output_of
 from tests.support.forked import forked_peerd
 from tests.support.needs import installed
-from tests.support.nodes import NO_CONTAINERD, NO_HUB, AtLeast, Node, end_node, is_ready
+from tests.support.nodes import NO_CONTAINERD, NO_HUB, PATIENT, AtLeast, Node, end_node, is_ready
 from tests.support.program import Program
 
 pytestmark = pytest.mark.system
@@ -120,7 +120,7 @@ def start(host: Host, name: str, folder: Path, *options: str) -> Node:
         *(forked_peerd(), "serve", "--node-name", name, "--membership", "serf", "--join", f"[{IPV6}]:5003"),
         *("--peer-addr", ADDRESSES["peer"], "--gossip-addr", ADDRESSES["gossip"], "--serf-bind", ADDRESSES["serf"]),
         *("--cache-dir", folder / name, "--cache-min-free", "0", "--drain-timeout", "2s", *NO_HUB, *NO_CONTAINERD),
-        *("--registry", "registry.test=http://127.0.0.1:5007", *options),
+        *("--registry", "registry.test=http://127.0.0.1:5007", *PATIENT, *options),
     )
     ready = partial(host.inside, partial(is_ready, "127.0.0.1", 30000))
     return Node(name, "127.0.0.1", 30000, 5005, 5002, 5003, Program(name, command, folder / f"{name}.log", ready=ready))

@@ -238,7 +238,8 @@ def _main() -> None:
     del sys.path[0]  # This file's folder, whose modules would hide others.
     _load()
     _serve(socket.socket(fileno=int(sys.argv[1])))
-    if long_timeouts.REAL_TIMEOUTS not in os.environ:
+    if long_timeouts.OPTION in sys.argv:
+        sys.argv.remove(long_timeouts.OPTION)
         long_timeouts.make_patient()
     try:
         sys.modules["peerd"].main()

@@ -2,8 +2,8 @@
 
 Each command still has its own process, and the surroundings that the caller gives it (see `fork_server.py`). All have
 the same seed for Python's hashes, share memory pages, and end without freeing their modules. So tests of start-up,
-imports and memory use `EXECUTABLE`, and so does all that runs outside pytest, such as benchmarks. A forked node is
-also more patient with its peers (`long_timeouts.py`).
+imports and memory use `EXECUTABLE`, and so does all that runs outside pytest, such as benchmarks. Only a forked node
+can be patient with its peers (`long_timeouts.py`).
 
 A forked process cannot enter another user or PID namespace. There, `python -m tests.support.forked COMMAND` runs a
 command with a server of its own.

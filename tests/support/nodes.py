@@ -1,5 +1,6 @@
 """Runs nodes like users do: each is a `peerd serve` process with its own addresses."""
 
+import itertools
 import json
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
@@ -12,10 +13,13 @@ import pytest
 from prometheus_client.parser import text_string_to_metric_families
 from prometheus_client.samples import Sample
 
+from tests.support import long_timeouts
+from tests.support.blob_store import BlobStore
 from tests.support.forked import forked_peerd
 from tests.support.needs import installed
 from tests.support.ports import free_port
 from tests.support.program import Program
+from tests.support.seeds import sized
 from tests.support.wire import Reply, Wire
 
 INSECURE = ("--insecure-peers",)
@@ -23,6 +27,9 @@ NO_HUB = ("--hub", "hf=http://127.0.0.1:9")
 """An unreachable model hub, so that tests send no requests to the real one."""
 NO_CONTAINERD = ("--containerd-socket", "/nonexistent/containerd.sock")
 """So that nodes do not share the images of this machine's own containerd."""
+PATIENT = sized([long_timeouts.OPTION], soak=[])
+"""The options of nodes that wait long for a silent peer. Only for tests of a count or a source, such as "upstream sent
+one copy" (`long_timeouts.py`). `make soak` has the machine for itself, so its nodes need no patience."""
 QUIET_SECONDS = 0.2
 """How long a metric must stay the same to count as settled."""
 
@@ -186,6 +193,23 @@ def wait_until_agreed(nodes: Sequence[Node]) -> None:
         return is_unchanged and all(len(known) == 1 and None not in known for known in versions)
 
     nodes[0].program.wait_until(is_agreed, "informed of all nodes' keys")
+
+
+def share_a_file(sender: Node, receiver: Node, store: BlobStore) -> None:
+    """Download new files through both nodes in turn, until a client of `receiver` has got bytes from `sender`.
+
+    One file is enough, unless a timeout for `sender` expires and `receiver` asks upstream.
+    """
+    names = (f"from-{sender.http_port}-{number}" for number in itertools.count())
+
+    def served_from_peers() -> float:
+        url, data = store.publish(next(names), 2 << 20)
+        for node in (sender, receiver):
+            wait_until_agreed([sender, receiver])
+            assert node.ask(f"/blobs/{url}").body == data
+        return receiver.settled_metric("peerd_served_bytes_total", source="peer")
+
+    receiver.program.wait_until(served_from_peers, f"serving bytes from {sender.name}")
 
 
 def joining(seed: Node, membership: str) -> list[str]:

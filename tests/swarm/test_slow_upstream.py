@@ -11,6 +11,7 @@ from app.content.digest import Digest
 from app.peer_rpc.request_collapsing import ASK_AGAIN_SECONDS, _answering
 from app.swarm.client.peer_client import CALL_SECONDS
 from tests.conftest import Cluster
+from tests.support.nodes import PATIENT
 from tests.support.origin import Origin, file
 from tests.support.virtual_time import in_virtual_time
 from tests.upstream.conversation import Asked, Wire
@@ -28,7 +29,7 @@ async def manifest(asked: Asked, wire: Wire) -> None:
 
 @pytest.mark.system
 def test_slow_registry_is_asked_once_for_all_nodes(cluster: Cluster, origin: Origin) -> None:
-    nodes = cluster(4, "--registry", f"reg.test={origin.url}")
+    nodes = cluster(4, "--registry", f"reg.test={origin.url}", *PATIENT)
     origin.at(PATH, manifest)
     with ThreadPoolExecutor(len(nodes)) as clients:
         for reply in clients.map(lambda node: node.ask(f"{PATH}?ns=reg.test"), nodes):

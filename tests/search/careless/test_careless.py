@@ -31,7 +31,7 @@ from tests.support.waiting import until
 
 log = logging.getLogger(__name__)
 
-pytestmark = [pytest.mark.search, pytest.mark.stress, pytest.mark.usefixtures("real_timeouts")]
+pytestmark = [pytest.mark.search, pytest.mark.stress]
 
 
 @dataclass(frozen=True)

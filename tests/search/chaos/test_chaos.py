@@ -29,7 +29,7 @@ from tests.support.oci import OciImage, image_of, random_layer
 from tests.support.seeds import SEED, sized
 from tests.support.tables import Figures
 
-pytestmark = [pytest.mark.search, pytest.mark.stress, pytest.mark.usefixtures("real_timeouts")]
+pytestmark = [pytest.mark.search, pytest.mark.stress]
 
 PULLS = sized(4, soak=100)
 READS = sized(40, soak=1000)

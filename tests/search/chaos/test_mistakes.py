@@ -18,7 +18,7 @@ from tests.support.nodes import INSECURE, Node, joining, start_node
 from tests.support.seeds import SEED, sized
 from tests.support.tables import Figures
 
-pytestmark = [pytest.mark.search, pytest.mark.stress, pytest.mark.usefixtures("real_timeouts")]
+pytestmark = [pytest.mark.search, pytest.mark.stress]
 
 SECONDS = sized(1, soak=120)
 

@@ -36,7 +36,7 @@ from tests.support.seeds import SEED, sized
 from tests.support.tables import Figures
 from tests.support.waiting import wait_until
 
-pytestmark = [pytest.mark.search, pytest.mark.stress, pytest.mark.usefixtures("real_timeouts")]
+pytestmark = [pytest.mark.search, pytest.mark.stress]
 
 PROGRAM = os.environ.get("PEERD_CHURN_PROGRAM")
 

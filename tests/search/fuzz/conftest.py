@@ -70,7 +70,7 @@ def fuzzed(new_folder: Callable[[], Path], origin: Origin) -> Iterator[Fuzzed]:
         1,
         *("--metrics-addr", f"127.0.0.1:{port}"),
         *("--registry", f"{REGISTRY_NAME}={origin.url}", "--default-registry", REGISTRY_NAME),
-        *("--upstream-deny-unlisted", "--mirror-timeout", "1s", "--chunk-size", "16KiB"),
+        *("--upstream-deny-unlisted", "--chunk-size", "16KiB"),
     ) as [node]:
         fuzzed = Fuzzed(node, port, origin.netloc)
         fuzzed.warm_up()

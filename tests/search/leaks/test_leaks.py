@@ -23,7 +23,7 @@ from tests.support.registry import running_registry
 from tests.support.seeds import SEED, sized
 from tests.support.tables import Figures
 
-pytestmark = [pytest.mark.search, pytest.mark.stress, pytest.mark.usefixtures("real_timeouts")]
+pytestmark = [pytest.mark.search, pytest.mark.stress]
 
 SECONDS = sized(0, soak=300)
 """Minimum time after the warm-up."""
