@@ -8,7 +8,7 @@ import pytest
 from tests.releases.nodes import THIS_TREE, running_releases
 from tests.releases.upstream import ALICE, ALL_PARTS, BOB, OUTAGE, Repository
 from tests.support.made import content
-from tests.support.nodes import wait_until_agreed
+from tests.support.nodes import PATIENT, wait_until_agreed
 from tests.support.origin import Origin
 from tests.support.releases import LAST_RELEASE
 from tests.upstream.conversation import Asked, Wire, part, response
@@ -26,7 +26,7 @@ def test_each_node_gets_a_file_from_the_other(tmp_path: Path, origin: Origin) ->
         sent.append(len(whole))
         await wire.send(whole)
 
-    with running_releases(tmp_path, [LAST_RELEASE, THIS_TREE]) as nodes:
+    with running_releases(tmp_path, [LAST_RELEASE, THIS_TREE], each=[(), PATIENT]) as nodes:
         for first, second in permutations(nodes):
             target = f"/blobs/{origin.at(f'/first-at-{first.name}', answer)}"
             sent.clear()
@@ -37,7 +37,8 @@ def test_each_node_gets_a_file_from_the_other(tmp_path: Path, origin: Origin) ->
 
 
 def test_each_node_knows_the_others_tags_and_grants_in_an_outage(tmp_path: Path, origin: Origin) -> None:
-    with running_releases(tmp_path, [LAST_RELEASE, THIS_TREE], "--registry", f"reg.test={origin.url}") as nodes:
+    registry = "--registry", f"reg.test={origin.url}"
+    with running_releases(tmp_path, [LAST_RELEASE, THIS_TREE], *registry, each=[(), PATIENT]) as nodes:
         for first, second in permutations(nodes):
             public = Repository(origin, f"public/{first.name}")
             private = Repository(origin, f"private/{first.name}", {ALICE, BOB})

@@ -9,7 +9,7 @@ from tests.admin.conftest import images as images
 from tests.admin.images import NAME, GatedRegistry
 from tests.conftest import Cluster
 from tests.support.hub import Hub, running_hub
-from tests.support.nodes import INSECURE, Node
+from tests.support.nodes import INSECURE, PATIENT, Node
 from tests.web.browser import WIDE, Browser, running_browser
 
 
@@ -24,7 +24,7 @@ def nodes(cluster: Cluster, images: GatedRegistry, hub: Hub) -> list[Node]:
     zones = [[*INSECURE, "--zone", zone] for zone in ("west-1", "west-1", "west-2")]
     registry = f"{NAME}=http://127.0.0.1:{images.port}"
     options = ("--registry", registry, "--cache-size", "256MiB", "--chunk-size", "1MiB", "--tag-ttl", "1s")
-    return cluster(3, *options, "--hub", f"hf={hub.url}", "--upstream-allow", "localhost:*", trust=zones)
+    return cluster(3, *PATIENT, *options, "--hub", f"hf={hub.url}", "--upstream-allow", "localhost:*", trust=zones)
 
 
 @pytest.fixture(scope="module")

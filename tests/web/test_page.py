@@ -24,7 +24,7 @@ from tests.keep.lists import write_list
 from tests.support import made
 from tests.support.blob_store import BlobStore
 from tests.support.hub import Hub
-from tests.support.nodes import Node, running_alone, running_nodes
+from tests.support.nodes import PATIENT, Node, running_alone, running_nodes
 from tests.support.oci import build_image
 from tests.support.origin import Origin, file
 from tests.support.registry import running_registry
@@ -659,7 +659,9 @@ def busy(browser: Browser, new_folder: Callable[[], Path]) -> Iterator[Browser]:
                 ("--containerd-socket", str(machines[-1].socket), "--containerd-config", str(machines[-1].config))
             )
         shared = ("--registry", f"registry.example={registry.url}", "--hosts", "registry.example")
-        nodes = stack.enter_context(running_nodes(new_folder(), 3, *shared, "--cache-size", "256MiB", each=options))
+        nodes = stack.enter_context(
+            running_nodes(new_folder(), 3, *PATIENT, *shared, "--cache-size", "256MiB", each=options)
+        )
         for name, size in BUSY_IMAGES.items():
             repository, _, tag = name.partition(":")
             build_image(seed=name, layer_size=size // 2).publish(folder / "data", repository, tag)
