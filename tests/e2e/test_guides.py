@@ -64,7 +64,7 @@ class TestGuides:
         write_files(cluster.folder, values)
         cluster.follow("docs/production.md", "helm install", f"--values {','.join(values)} {ALL_AT_ONCE}")
         cluster.follow("docs/production.md", "rollout status")
-        assert "the disk is too small for a cache of 30.0 GiB" in cluster.follow("docs/production.md", "selftest")
+        assert "the disk is too small for a cache of 50.0 GiB" in cluster.follow("docs/production.md", "selftest")
 
     def test_files(self, cluster: Cluster, upstreams: Upstreams) -> None:
         image = upstreams.push("quay.io/prometheus/busybox:latest", 4 * MIB)
