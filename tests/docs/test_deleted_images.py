@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import shlex
 import shutil
 from collections.abc import Mapping, Sequence
@@ -121,7 +122,7 @@ def test_deleted_images_start_on_another_node(tmp_path: Path) -> None:
         assert (
             "not found" in new.containerd.ctr("images", "pull", "--hosts-dir", new.mirrors, rescued, check=False).stderr
         )
-        wait_until(lambda: ["a", "all"] in [row.split()[:2] for row in run_in_pod(new, LIST, rescued).splitlines()])
+        wait_until(lambda: re.search(r"100 %.*in containerd +1 +a\b", run_in_pod(new, LIST, rescued), re.DOTALL))
         values["peerd"]["keep"] += yaml_texts.parse(RESCUE_VALUES.replace(EXAMPLE, rescued))["peerd"]["keep"]
         apply(values, keep_file)
         run_in_pod(new, WAIT, rescued)
