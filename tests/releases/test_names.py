@@ -20,6 +20,11 @@ EXAMPLES = {
     "peerd_gossip": "Gossip",
 }
 
+REMOVED = {
+    f"routes and parameters: {method} /v2/{{name}}/manifests/{{reference}}, header Prefer" for method in ("get", "head")
+}
+"""The names that were removed on purpose since the last release. Each has an upgrade step in the changelog."""
+
 
 @cache
 def names_in(tree: Path) -> dict[str, list[str]]:
@@ -36,4 +41,7 @@ def test_commit_has_the_listed_version() -> None:
 def test_no_name_is_gone() -> None:
     released, current = names_in(LAST_RELEASE.tree), names_in(ROOT)
     assert all(example in released[kind] for kind, example in EXAMPLES.items())
-    assert [f"{kind}: {name}" for kind, names in released.items() for name in names if name not in current[kind]] == []
+    gone = {f"{kind}: {name}" for kind, names in released.items() for name in names if name not in current[kind]}
+    assert gone == REMOVED
+    newest_section = (ROOT / "CHANGELOG.md").read_text().split("\n## ")[1]
+    assert [name for name in gone if f"`{name.split()[-1]}" not in newest_section] == []
