@@ -234,15 +234,15 @@ def write_whole(path: Path, text: str) -> int:
     """
     path.parent.mkdir(parents=True, exist_ok=True)
     beside = path.with_name(f".{path.name}.{os.urandom(_TEMPORARY_DIGITS // 2).hex()}")
-    sealed = f"{text}\n{_seal(text)}\n"
+    whole = sealed(text)
     try:
-        beside.write_text(sealed)
+        beside.write_text(whole)
         beside.replace(path)
     except OSError:
         with contextlib.suppress(OSError):
             beside.unlink()
         raise
-    return len(sealed.encode())
+    return len(whole.encode())
 
 
 def disk_of(file: Path | int) -> DiskSpace:
@@ -263,6 +263,11 @@ def read_whole(path: Path) -> str:
     if seal != _seal(text):
         raise ValueError(f"{path.name} is damaged")
     return text
+
+
+def sealed(text: str) -> str:
+    """Return the content of a file from which `read_whole` reads `text`."""
+    return f"{text}\n{_seal(text)}\n"
 
 
 def _seal(text: str) -> str:

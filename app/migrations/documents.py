@@ -3,13 +3,15 @@
 import json
 import os
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
-from app.cache.layout import read_whole, write_whole
+from app.cache.layout import read_whole, sealed, write_whole
 
 Document = dict[str, Any]
+
+_SECTOR_BYTES = 512
 
 
 class Documents:
@@ -34,8 +36,8 @@ class Documents:
             return document
         return {}
 
-    def replace(self, path: Path, document: Document) -> bool:
-        """Replace a document atomically, and return whether the disk has accepted it.
+    def replace(self, path: Path, document: Document) -> None:
+        """Replace a document atomically.
 
         The file keeps its date, because a full table deletes its oldest documents first.
         """
@@ -45,7 +47,21 @@ class Documents:
             write_whole(path, self.unsaved[path])
             del self.unsaved[path]
             os.utime(path, ns=(before.st_atime_ns, before.st_mtime_ns))
-        return path not in self.unsaved
+
+    def extend(self, path: Path, document: Document) -> None:
+        """Like `replace`, but write in place if the new text covers the old text, and fits into one sector.
+
+        That write is atomic too. It allocates and frees no block, which would take most of the time on a slow disk.
+        """
+        data = sealed(json.dumps(document)).encode()
+        with self.attempt():
+            before = path.stat()
+            if before.st_size <= len(data) <= _SECTOR_BYTES:
+                with suppress(OSError), path.open("r+b", buffering=0) as file:
+                    file.write(data)
+                    os.utime(path, ns=(before.st_atime_ns, before.st_mtime_ns))
+                    return
+            self.replace(path, document)
 
     def delete(self, path: Path) -> None:
         """Delete a document."""

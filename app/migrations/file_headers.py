@@ -13,16 +13,17 @@ from app.migrations.documents import Document, Documents
 
 
 def join_in_names(layout: Layout, documents: Documents) -> None:
-    """Join the pairs in the table of names. A header record is deleted only after its headers were saved."""
+    """Join the pairs in the table of names.
+
+    The header records stay, because deleting thousands of files would delay the start. Nothing looks them up, so the
+    table deletes them as its oldest documents.
+    """
     with documents.attempt():
         for name, of_headers in _pairs({path.stem for path in layout.names()}):
             resolution = documents.read(layout.name(name))
             record = documents.read(layout.name(of_headers))
-            if not (resolution and record):
-                continue
-            joined = _joined(resolution, record)
-            if joined == resolution or documents.replace(layout.name(name), joined):
-                documents.delete(layout.name(of_headers))
+            if resolution and (joined := _joined(resolution, record)) != resolution:
+                documents.extend(layout.name(name), joined)
 
 
 def join_in_kept_copies(layout: Layout, documents: Documents) -> None:

@@ -103,6 +103,9 @@ class TestFileHeaders:
         ("resolution", "record", "expected"),
         [
             pytest.param(VERSION, HEADER_RECORD, (("vary", "accept"),), id="the same version"),
+            pytest.param(
+                VERSION, VERSION | {"media_type": f'[["vary", "{"a" * 5000}"]]'}, (("vary", "a" * 5000),), id="long"
+            ),
             pytest.param(VERSION, HEADER_RECORD | {"validator": None}, (), id="another version"),
             pytest.param(VERSION | {"headers": [["vary", "own"]]}, HEADER_RECORD, (("vary", "own"),), id="joined"),
             pytest.param(VERSION, VERSION | {"media_type": "text/html"}, (), id="nonsense from a peer"),
@@ -118,7 +121,7 @@ class TestFileHeaders:
         migrate(layout, list)
 
         table = NameTable(unopened_cache(layout.root))
-        for found in ({name: table.get(name) for name in table}, stored_kept_copies(layout)["goal"].resolutions):
+        for found in ({NAME: table.get(NAME)}, stored_kept_copies(layout)["goal"].resolutions):
             assert found == {NAME: Resolution(5, validator=Validator('"1"', None, None))}
             assert found[NAME].headers == expected
         assert layout.name(NAME.identity).stat().st_mtime == 1000
