@@ -104,12 +104,14 @@ def goals(by_node: dict[Update, list[list[float]]], copies: float) -> Iterator[b
 
 
 def measure(fleet: Fleet, update: Update, image: OciImage) -> list[float]:
-    """Update machines that have a small first version, and empty them again. Returns the seconds of each pull."""
+    """Update machines that use a small first version, and empty them again. Returns the seconds of each pull."""
     name = f"{update.registry}/{update.repository}"
     fleet.registry.publish(build_image(layers=1), update.repository, "1")
     fleet.registry.publish(image, update.repository, "2")
+    containers = []
     for machine in fleet.machines:
         pull_image(machine.containerd.socket, f"{name}:1")
+        containers.append(machine.containerd.create_container(f"{name}:1"))
     os.sync()
     time.sleep(1)  # For gossip.
     seconds = []
@@ -121,7 +123,8 @@ def measure(fleet: Fleet, update: Update, image: OciImage) -> list[float]:
             for other in fleet.machines[1:]:
                 other.node.program.wait_until(partial(has_unpacked, other), "prepared")
             print(f"prepared after {time.monotonic() - began - seconds[0]:.1f} s")
-    for machine in fleet.machines:
+    for machine, container in zip(fleet.machines, containers, strict=True):
+        machine.containerd.ctr("containers", "delete", container)
         machine.node.program.wait_until(partial(has_no_lease, machine), "without a lease")
     fleet.forget()
     return seconds

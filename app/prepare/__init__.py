@@ -7,7 +7,8 @@ Theory of operation
 
 The package works with three things:
 
-    notice     A request that the first node to pull a new version sends to each node that uses the repository.
+    notice     A request that the first node to pull a new version sends to each node that has an older one.
+               The node prepares the version only if one of its containers uses the repository.
     version    An image that this node has heard of. It is *tentative* until some node's containerd has all of it.
     lease      Stops containerd from deleting the snapshots and blobs of one image. It expires unless it is renewed.
 

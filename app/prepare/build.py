@@ -2,6 +2,7 @@
 
 import random
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 
 from app.access.checks.content_access import ContentAccess
@@ -9,6 +10,7 @@ from app.cache import advertised
 from app.cache.chunk_cache import ChunkCache
 from app.concurrency.tasks import Tasks
 from app.containerd.store import ContainerdStore
+from app.containerd.store.api import ContainerdUnavailable
 from app.content.digest import Digest
 from app.content.key import ContentKey
 from app.content.reference import ImageReference
@@ -50,7 +52,9 @@ class Preparing:
         rng: random.Random,
     ) -> None:
         self._is_enabled = bool(settings.prepare)
-        versions = NextVersions(settings.prepare, store.images, advertisements, others, tasks=tasks)
+        versions = NextVersions(
+            settings.prepare, store.images, advertisements, others, has_container=store.has_container, tasks=tasks
+        )
         store.follow(versions.changed)
         own_pulls = OwnPulls(
             versions,
@@ -79,8 +83,9 @@ class Preparing:
         pause_seconds_max = settings.keep_interval * SLOW_INTERVALS
         self.preparer = Preparer(versions, self.unpacker, advertisements, pause_seconds_max=pause_seconds_max, rng=rng)
 
-        def receive(notice: PulledImage, *, is_tentative: bool) -> None:
-            versions.receive(ImageReference.parse(notice.image), is_tentative=is_tentative)
+        async def receive(notice: PulledImage, *, is_tentative: bool) -> None:
+            with suppress(ContainerdUnavailable):  # The next node that pulls the image sends a notice again.
+                await versions.receive(ImageReference.parse(notice.image), is_tentative=is_tentative)
             self.preparer.wake()
 
         self.routes = [

@@ -1,9 +1,12 @@
 """Finds the images to unpack in advance: those that another node pulls from repositories that this node uses.
 
-Nodes advertise in gossip which repositories they use, and which versions they have or know of. As soon as the first
-node begins to pull a version, it sends a request, the *notice*, to each node that lacks the version. A node that has
-received the notice sends none itself, so a rolling update costs about one request for each node. Nodes without
-`--prepare` and nodes of another platform get no notice.
+Nodes advertise in gossip of which repositories they have images, and which versions they have or know of. As soon as
+the first node begins to pull a version, it sends a request, the *notice*, to each node that has only other versions. A
+node that has received the notice sends none itself, so a rolling update costs about one request for each node. Nodes
+without `--prepare` and nodes of another platform get no notice.
+
+A node declines the notice unless one of its containers has an image of that repository. An unused image is not enough:
+its owners may have left the node, and the node's other users can read the files of whatever is unpacked there.
 
 The version is *tentative* until some node has pulled it. A tentative version is given up if no node is pulling it any
 more. When the pull has ended, the nodes that still do not know of the version get a notice.
@@ -13,9 +16,11 @@ import asyncio
 import logging
 import random
 import time
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from fnmatch import fnmatchcase
+
+from cachetools import TTLCache
 
 from app.concurrency.tasks import Tasks
 from app.containerd.store.inventory import Change, ImageName, SharedImage
@@ -34,6 +39,9 @@ PREPARED_MAX = 4
 
 This limits the disk space that unused snapshots take. If another image is added, the oldest image is given up.
 """
+
+DECLINED_MAX = 64
+"""How many declined images a node advertises as known. Otherwise each node that pulls one would send a notice again."""
 
 WANTED_SECONDS = 3600.0
 """How long this node holds an image unpacked in advance, after it learns that some node has pulled the image.
@@ -99,6 +107,7 @@ class NextVersions:
         images: returns the images that containerd has, by repository.
         advertisements: publishes this node's advertisements, and looks up those of other nodes.
         others: sends the messages about new images to other nodes.
+        has_container: returns whether a container has an image of a repository, such as `ghcr.io/acme/app`.
         tasks: runs the sending in the background.
         clock: returns the seconds since the epoch.
     """
@@ -110,6 +119,7 @@ class NextVersions:
         advertisements: Advertisements,
         others: OtherNodes,
         *,
+        has_container: Callable[[str], Awaitable[bool]],
         tasks: Tasks,
         clock: Callable[[], float] = time.time,
     ) -> None:
@@ -117,12 +127,14 @@ class NextVersions:
         self._images = images
         self._advertisements = advertisements
         self._others = others
+        self._has_container = has_container
         self._tasks = tasks
         self._clock = clock
         self._pulled: set[ImageReference] = set()
         self._pulling: set[ImageReference] = set()
         # The keys are references without a tag. The oldest version comes first.
         self._versions: dict[ImageReference, _NextVersion] = {}
+        self._declined: TTLCache[ImageReference, None] = TTLCache(DECLINED_MAX, WANTED_SECONDS, clock)
 
     def wanted(self) -> list[ImageReference]:
         """Return the images that this node should download and unpack ahead of a pull.
@@ -159,15 +171,21 @@ class NextVersions:
         is_known = self.is_pulled(image) or (version is not None and not version.is_tentative)
         return not is_known and self._is_chosen(image.registry, image.repository)
 
-    def receive(self, image: ImageReference, *, is_tentative: bool = False) -> None:
+    async def receive(self, image: ImageReference, *, is_tentative: bool = False) -> None:
         """Handle another node's message about a new image, so that this node unpacks it in advance.
 
-        `is_tentative` is true if that node is still pulling the image. The message is ignored if this node does not use
-        the repository, or has the image already.
+        `is_tentative` is true if that node is still pulling the image. The message is ignored if no container on this
+        node uses the repository, or if the node has the image already. Raises ContainerdUnavailable.
         """
-        is_used = any(uses(one) == uses(image) for one in self._pulled)
-        if is_used and image.digest is not None and not self.is_pulled(image):
+        has_repository = any(uses(one) == uses(image) for one in self._pulled)
+        if not has_repository or image.digest is None or self.is_pulled(image):
+            return
+        if await self._has_container(f"{image.registry}/{image.repository}"):
             self._add(image, is_tentative=is_tentative, is_first=False)
+        else:
+            log.info("%s (prepared): declined, because no container on this node uses its repository", image)
+            self._declined[replace(image, tag=None)] = None
+            self._update()
 
     def pull_began(self, image: ImageReference) -> None:
         """Record that this node's containerd has begun to pull an image.
@@ -280,7 +298,7 @@ class NextVersions:
         for image in self._pulled:
             yield from (uses(image), has_pulled(image))
         yield from map(pulls, self._pulling)
-        yield from map(knows, (*self._pulled, *self._pulling, *self._versions))
+        yield from map(knows, (*self._pulled, *self._pulling, *self._versions, *self._declined))
 
 
 def _with_tag(image: ImageReference, change: Change) -> ImageReference:

@@ -346,8 +346,8 @@ class ContainerdOptions(Options):
     )
     share_filter: Pattern | None = _option(None, "Images to share.", shown="all")
     prepare: Annotated[tuple[RepositoryPattern, ...], _SEVERAL] = _list(
-        "Repositories whose next version is unpacked in advance, when another node pulls it and this node has an"
-        " earlier one."
+        "Repositories whose next version is unpacked in advance, when another node pulls it and a container on this"
+        " node uses the repository."
     )
     hosts: Annotated[tuple[Mirrored, ...], _SEVERAL] = _list(
         "Registries to mirror. peerd adds itself to their hosts.toml files at start, and again if"

@@ -19,9 +19,6 @@ peerd:
   startupTaint:
     key: startup-taint.cluster-autoscaler.kubernetes.io/peerd
 
-  # Nodes unpack the next version of an image while the first node pulls it. Or list repositories: [ghcr.io/acme/*]
-  prepare: true
-
   # Twice the compressed size of the images that start together, plus kept content.
   cache:
     size: 30GiB

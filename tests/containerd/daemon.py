@@ -5,6 +5,7 @@ import shutil
 import signal
 import subprocess
 import tempfile
+import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -165,6 +166,12 @@ class Containerd:
 
     def import_image(self, archive: Path) -> None:
         self.ctr("images", "import", "--no-unpack", archive)
+
+    def create_container(self, image: str) -> str:
+        """Create a container without starting it. Returns its ID."""
+        identity = f"container-{time.monotonic_ns()}"
+        self.ctr("containers", "create", image, identity, "true")
+        return identity
 
     def remove_images(self) -> None:
         """Remove all images, and the blobs that no other image needs."""

@@ -32,16 +32,21 @@ class Node(FakeOtherNodes):
         self.advertisements: set[str] = set()
         self.images: dict[ImageReference, SharedImage] = {}
         self.notices = self.failures = 0
+        self.has_containers = True
         self.now = asyncio.get_running_loop().time
         self.versions = NextVersions(
             patterns,
             lambda: {Name(""): list(self.images.values())},
             cast("Any", self),
             self,
+            has_container=self.has_container,
             tasks=Tasks(),
             clock=self.now,
         )
         cluster.append(self)
+
+    async def has_container(self, repository: str) -> bool:
+        return self.has_containers and any(str(image).startswith(f"{repository}:") for image in self.images)
 
     def publish(self, topic: str, advertisements: Iterable[str]) -> None:
         self.advertisements = set(advertisements)
@@ -61,7 +66,7 @@ class Node(FakeOtherNodes):
         node.notices += 1
         if node.notices <= node.failures:
             raise SourceUnavailable("busy")
-        node.versions.receive(ImageReference.parse(notice.image), is_tentative=is_tentative)
+        await node.versions.receive(ImageReference.parse(notice.image), is_tentative=is_tentative)
 
     def pull(self, image: ImageReference, *, age: float = 0.0, is_imported: bool = False) -> None:
         assert image.digest is not None
@@ -127,7 +132,7 @@ async def test_a_version_is_given_up_when_its_last_pull_fails_and_wanted_again_w
 @in_virtual_time
 async def test_a_notice_waits_for_its_senders_advertisements_for_a_limited_time() -> None:
     (node,) = cluster_of(1)
-    node.versions.receive(version(2), is_tentative=True)
+    await node.versions.receive(version(2), is_tentative=True)
     await asyncio.sleep(GOSSIP_SECONDS - 1)
     assert (node.wanted, node.versions.is_being_pulled(version(2))) == ([version(2)], True)
     await asyncio.sleep(2)
@@ -184,11 +189,11 @@ async def test_a_pulled_image_is_not_announced_again_with_the_next_change() -> N
 @in_virtual_time
 async def test_only_the_latest_images_are_wanted_and_only_for_a_while() -> None:
     (node,) = cluster_of(1)
-    node.versions.receive(version(2, "registry.test/acme/unused"))
-    node.versions.receive(ImageReference.parse(f"{APP}:no-digest"))
+    await node.versions.receive(version(2, "registry.test/acme/unused"))
+    await node.versions.receive(ImageReference.parse(f"{APP}:no-digest"))
     assert node.wanted == []
     for tag in range(2, 12):
-        node.versions.receive(version(tag))
+        await node.versions.receive(version(tag))
     assert node.wanted == [version(tag) for tag in range(12 - PREPARED_MAX, 12)]
     await asyncio.sleep(WANTED_SECONDS)
     assert node.wanted == []
@@ -197,7 +202,7 @@ async def test_only_the_latest_images_are_wanted_and_only_for_a_while() -> None:
 @in_virtual_time
 async def test_an_image_that_the_kubelet_has_removed_is_not_prepared_again() -> None:
     (node,) = cluster_of(1)
-    node.versions.receive(version(2))
+    await node.versions.receive(version(2))
     node.pull(version(2))
     assert node.versions.is_pulled(version(2))
     del node.images[version(2)]
@@ -219,3 +224,17 @@ async def test_an_image_that_is_removed_at_once_is_announced_only_with_its_next_
     first.pull(version(2))
     await run_for(cluster, 1)
     assert second.wanted == [version(2)]
+
+
+@in_virtual_time
+async def test_a_node_without_a_container_of_the_repository_declines_one_notice() -> None:
+    left, *users = cluster = cluster_of(4)
+    left.has_containers = False
+    newcomers = [Node(cluster, "*") for _ in range(3)]
+    for node in (*users, *newcomers):
+        node.versions.pull_began(version(2))
+        await asyncio.sleep(10)
+        node.pull(version(2))
+        await asyncio.sleep(10)
+    assert (left.notices, left.wanted) == (1, [])
+    assert [node.wanted for node in users] == [[version(2)]] * 3

@@ -49,7 +49,7 @@ MACHINES = {
 
 @pytest.fixture(scope="module")
 def fleet(new_folder: Callable[[], Path]) -> Iterator[Fleet]:
-    """Machines that have the first version. No node has a credential."""
+    """Machines that have a container of the first version. No node has a credential."""
 
     def containerd(host: Host, mirrors: Path) -> Containerd:
         programs, discards = MACHINES[mirrors.parent.name]
@@ -57,6 +57,7 @@ def fleet(new_folder: Callable[[], Path]) -> Iterator[Fleet]:
 
     options = (
         *("--prepare", f"{REGISTRY_NAME}/app"),
+        *("--prepare", f"{REGISTRY_NAME}/ap"),
         *("--prepare", f"{HELD_NAME}/held"),
         *("--registry", f"{HELD_NAME}=http://198.18.0.100:{HELD_PORT}"),
         *("--hosts", HELD_NAME),
@@ -64,7 +65,7 @@ def fleet(new_folder: Callable[[], Path]) -> Iterator[Fleet]:
     )
     with running_fleet(new_folder(), 5, *options, with_password=True, by_api="c", containerd=containerd) as fleet:
         for machine in fleet.machines:
-            pull(machine, fleet.registry.publish(FIRST, "app", "1"))
+            use(machine, fleet.registry.publish(FIRST, "app", "1"))
         for machine in fleet.machines:  # Their layers are then in snapshots only, unless containerd keeps them.
             machine.node.ask(f"/api/v1/contents/{FIRST.layers[0]}", method="DELETE")
         fleet.wait_until_advertised()
@@ -76,7 +77,7 @@ def proxy(fleet: Fleet) -> Iterator[HoldingProxy]:
     """The first four machines, one of each kind, have the first version of its repository too."""
     with holding_proxy(fleet.registry, HELD_PORT) as proxy:
         for machine in fleet.machines[:4]:
-            pull(machine, publish_held(fleet, FIRST, "1"))
+            use(machine, publish_held(fleet, FIRST, "1"))
         fleet.wait_until_advertised()
         yield proxy
 
@@ -114,6 +115,11 @@ def wait_until_given_up(machines: list[Machine], image: OciImage, snapshot: Dige
 
 def pull(machine: Machine, name: str) -> None:
     pull_image(machine.containerd.socket, name, USER, PASSWORD)
+
+
+def use(machine: Machine, name: str) -> None:
+    pull(machine, name)
+    machine.containerd.create_container(name)
 
 
 def wait_for_state(machine: Machine, image: OciImage, text: str) -> None:
@@ -161,6 +167,25 @@ def test_a_pull_finds_the_image_unpacked_but_still_needs_its_secret(fleet: Fleet
     (goal,) = (one for one in goals if one["version"] == str(image.target))
     assert goal["size_bytes"] == sum(len(image.blobs[layer]) for layer in image.layers)
     assert not [one for one in goal["remarks"] if "had to pull" in (one["why"] or "")]
+
+
+def test_only_nodes_with_a_container_of_the_repository_prepare_it(fleet: Fleet) -> None:
+    first, user, *left = fleet.machines[:4]
+    # All machines have a container of the repository "app", whose name begins with this one.
+    old = fleet.registry.publish(image_of([BASE], label="old"), "ap", "1")
+    use(user, old)
+    for machine in left:
+        pull(machine, old)
+        machine.containerd.ctr("containers", "delete", machine.containerd.create_container(old))
+    for machine in (user, *left):
+        machine.node.program.wait_for_log(f"pull of {old}: complete")
+    fleet.wait_until_advertised()
+    image, snapshot = update_of("left", 50_000)
+    pull(first, fleet.registry.publish(image, "ap", "2"))
+    wait_for_state(user, image, "ready")
+    for machine in left:
+        machine.node.program.wait_for_log(f"{image.target} (prepared): declined")
+        assert not has_snapshot(machine, snapshot)
 
 
 def test_a_manifest_cannot_bring_the_layer_of_another_repository_to_a_node(fleet: Fleet) -> None:

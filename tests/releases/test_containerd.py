@@ -27,7 +27,9 @@ def test_each_node_prepares_what_the_other_has_pulled(tmp_path: Path) -> None:
     command = install(tmp_path / "peerd", LAST_RELEASE)
     with running_fleet(tmp_path, 2, "--prepare", f"{REGISTRY_NAME}/app", with_password=True, peerd=command) as fleet:
         for machine in fleet.machines:
-            pull(machine, fleet.registry.publish(image_of([BASE], label="first"), "app", "first"))
+            name = fleet.registry.publish(image_of([BASE], label="first"), "app", "first")
+            pull(machine, name)
+            machine.containerd.create_container(name)
         upgrade(fleet.machines[1].node, command)
         wait_until_joined([machine.node for machine in fleet.machines])
 

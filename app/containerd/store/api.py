@@ -5,6 +5,7 @@ connection: when containerd stops, calls fail with `ContainerdUnavailable`, and 
 """
 
 import asyncio
+import json
 import re
 import time
 from collections.abc import AsyncGenerator, Iterator, Mapping
@@ -16,7 +17,15 @@ import grpc
 import grpc.aio
 from google.protobuf.empty_pb2 import Empty
 
-from app.containerd._pb import content_pb2, events_pb2, images_pb2, leases_pb2, snapshots_pb2, version_pb2
+from app.containerd._pb import (
+    containers_pb2,
+    content_pb2,
+    events_pb2,
+    images_pb2,
+    leases_pb2,
+    snapshots_pb2,
+    version_pb2,
+)
 from app.containerd.formats import OWNER_LABEL
 from app.containerd.rpc import CHANNEL_OPTIONS, reason_of, stub
 from app.containerd.store.inventory import ImageRecord, SnapshotName, SourceRepository, StoredBlob
@@ -125,6 +134,21 @@ class ContainerdApi:
                     _snapshot_in(info.labels),
                 )
         return stored
+
+    async def has_container(self, repository: str) -> bool:
+        """Return whether a container, running or not, has an image of `repository`, such as `ghcr.io/acme/app`.
+
+        Raises ContainerdUnavailable.
+        """
+        pattern = f"^{re.escape(repository)}[:@][^/]*$"
+        request = containers_pb2.ListContainersRequest(filters=[f"image~={json.dumps(pattern)}"])
+        list_stream = stub(self._channel, containers_pb2, "Containers", "ListStream")
+        call = list_stream(request, timeout=self._timeout_seconds, metadata=self._metadata)
+        try:
+            with self._calling():
+                return await call.read() is not grpc.aio.EOF
+        finally:
+            call.cancel()
 
     async def snapshot(self, name: SnapshotName) -> Snapshot | None:
         """Return the snapshot with this name, or None if the call fails, for example if the snapshot was deleted."""

@@ -173,6 +173,15 @@ class ContainerdStore:
         """
         return self._api is not None and await self._api.has(digest)
 
+    async def has_container(self, repository: str) -> bool:
+        """Return whether a container has an image of `repository`, such as `ghcr.io/acme/app`.
+
+        Raises ContainerdUnavailable.
+        """
+        if self._api is None:
+            raise ContainerdUnavailable(f"containerd at {self._socket} is disconnected")
+        return await self._api.has_container(repository)
+
     @asynccontextmanager
     async def running(self) -> AsyncIterator[Self]:
         """Stay connected to containerd and keep the list of shared content current, for the duration of the block."""
