@@ -173,12 +173,12 @@ class Hub:
             try:
                 paths = filter(is_wanted, FileListing(parsed(body)).files)
             except ValueError as error:
-                raise SourceLied(f"{self.source.url}/{tree} is not a list of files") from error
+                raise SourceLied(f"{self.source.name}/{tree} is not a list of files") from error
             files += await _each(file, map(authorized.target.file, paths))
             if (following := parse_target(listed.head.next_page or "")) is None:
                 return files, None
             page = following
-        raise SourceLied(f"{self.source.url}/{tree} has more than {PAGES_MAX} pages")
+        raise SourceLied(f"{self.source.name}/{tree} has more than {PAGES_MAX} pages")
 
     async def commit(self, tree: Target, authorization: str | None) -> str:
         """Return the commit to which the revision of `tree` refers. Raises the errors of `MetadataCache`.

@@ -10,6 +10,7 @@ from app.access.request import Inconclusive
 from app.content.digest import Digest
 from app.content.json_text import parsed
 from app.content.login_pages import START_BYTES, Seen, is_html, is_page
+from app.content.url_names import public_name
 from app.errors import PeerdError, SourceLied, UpstreamUnavailable
 from app.hub.formats import own_etag
 from app.hub.listing import ENTRIES_MAX, LISTING_BYTES_MAX, FileListing, ListedFile, may_be_html
@@ -53,6 +54,7 @@ class HubSource:
 
     def __init__(self, url: str, api: HubApi) -> None:
         self.url = url
+        self.name = public_name(f"{url}/").removesuffix("/")  # For messages, because a folder may be a token.
         self.host = urlsplit(url).netloc
         self._api = api
 
@@ -73,7 +75,7 @@ class HubSource:
         match parsed((await self.page(target.description, authorization)).body):
             case {"sha": str(commit)} if commit:
                 return commit
-        raise SourceLied(f"{self.url} names no commit for {target}, so it does not seem to be a model hub")
+        raise SourceLied(f"{self.name} names no commit for {target}, so it does not seem to be a model hub")
 
     async def page(self, target: Target, authorization: str | None) -> HubResponse:
         """Return a page of the API.
@@ -86,7 +88,7 @@ class HubSource:
         try:
             parsed(response.body)
         except ValueError as error:
-            raise SourceLied(f"{self.url}/{target} is not JSON, so this does not seem to be a model hub") from error
+            raise SourceLied(f"{self.name}/{target} is not JSON, so this does not seem to be a model hub") from error
         return response
 
     async def listing(self, tree: Target, authorization: str | None) -> FileListing:
@@ -178,7 +180,7 @@ class HubSource:
 
     def _refuse_page(self, target: Target, seen: Seen, *, may_be_html: bool) -> None:
         if is_page(seen, may_be_html=may_be_html):
-            raise SourceLied(f"{self.url}/{target} is answered with a page instead of the file")
+            raise SourceLied(f"{self.name}/{target} is answered with a page instead of the file")
 
     async def file(
         self, target: Target, authorization: str | None, known: HubResponse | None
@@ -235,12 +237,12 @@ class HubSource:
             if not _GIT_HASH.fullmatch(etag):
                 data = None
             elif not _seen(data, ListedFile(target.path, len(data), etag, None)).is_expected:
-                raise UpstreamUnavailable(f"{self.url}/{target} ends after {len(data)} bytes, and is incomplete")
+                raise UpstreamUnavailable(f"{self.name}/{target} ends after {len(data)} bytes, and is incomplete")
         etag = etag or own_etag(target)
         if data is None:
             return HubResponse.of_file(target.revision, etag, size, None), None
         if size not in (None, len(data)):
-            raise SourceLied(f"{self.url}/{target} has {len(data)} bytes, and the hub said {size}")
+            raise SourceLied(f"{self.name}/{target} has {len(data)} bytes, and the hub said {size}")
         return HubResponse.of_file(target.revision, etag, len(data), Digest.of(data)), data
 
     async def wait_for(self, file: Target, authorization: str | None) -> None:
@@ -281,7 +283,7 @@ class HubSource:
         received = await self._api.ask(method, f"{self.url}/{target}", authorization)
         if received.body is None:
             raise UpstreamUnavailable(
-                f"{self.url} answers with more than {BODY_BYTES_MAX} bytes, or an unknown encoding"
+                f"{self.name} answers with more than {BODY_BYTES_MAX} bytes, or an unknown encoding"
             )
         return HubResponse.of(received.status, received.headers, received.body)
 

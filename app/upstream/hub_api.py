@@ -16,6 +16,7 @@ from urllib.parse import urlsplit
 
 from app.concurrency.slots import FairSlots
 from app.content.requester import Requester
+from app.content.url_names import public_name
 from app.errors import UpstreamDown, UpstreamUnavailable
 from app.upstream.messages import Hop, UpstreamResponse
 from app.upstream.policy.guard import Guard
@@ -129,7 +130,7 @@ class HubApi:
                 budget=self._retries.begin(),
             )
             if (response := responses.pop()).status >= 500:
-                raise UpstreamDown(f"{url.partition('?')[0]} answers {response.status}")
+                raise UpstreamDown(f"{public_name(url)} answers {response.status}")
             yield response
 
 

@@ -10,7 +10,7 @@ from app.api_client import api
 from tests.admin.conftest import client, wait_until_ended
 from tests.keep.lists import QUICK, wait, write_list
 from tests.support.certificates import certify
-from tests.support.nodes import Node, running_nodes
+from tests.support.nodes import Node, running_alone, running_nodes
 from tests.support.origin import Origin, always, file
 from tests.upstream.conversation import response
 
@@ -64,3 +64,38 @@ def test_only_a_client_with_the_key_sees_the_path(origin: Origin, tmp_path: Path
     stored = [path for path in (tmp_path / "nodes").rglob("*") if path.is_file()]
     assert {".log", ".json"} <= {path.suffix for path in stored}
     assert [path for path in stored if TOKEN.encode() in path.read_bytes()] == []
+
+
+@pytest.mark.parametrize(
+    "reply",
+    [response(501), response(404), response(200, b"no JSON"), response(200, b"x", Content_Encoding="br")],
+    ids=["server error", "missing", "not a hub", "unknown encoding"],
+)
+def test_errors_of_a_hub_hide_the_token_in_its_url(origin: Origin, tmp_path: Path, reply: bytes) -> None:
+    targets = ("org/model/resolve/main/config.json", "api/models/org/model/revision/main", "api/whoami-v2")
+    for target in targets:
+        origin.at(f"/t/{TOKEN}/{target}", always(reply))
+    with running_alone(tmp_path, "--hub", f"hf={origin.url}/t/{TOKEN}", "--log-level", "debug") as node:
+        replies = [node.ask(f"/hf/{target}") for target in targets]
+        assert replies[0].status >= 400
+        preheat = wait_until_ended(node, api.start_preheat(client(node), ["hf://org/model"], "all"))
+        shown = [f"{one.headers} {one.body!r}" for one in replies]
+        shown += [preheat.model_dump_json(), *(node.ask(f"/api/v1/{one}").body.decode() for one in LISTS)]
+    shown += [path.read_text(errors="replace") for path in tmp_path.rglob("*") if path.is_file()]
+    assert [line for text in shown for line in text.splitlines() if TOKEN in line] == []
+
+
+@pytest.mark.parametrize("reply", [response(501), response(404), response(200, b"x")], ids=["501", "404", "200"])
+def test_errors_of_a_registry_hide_the_token_in_its_url(origin: Origin, tmp_path: Path, reply: bytes) -> None:
+    targets = ("app/manifests/1", f"app/blobs/sha256:{'a' * 64}", "app/tags/list")
+    for target in targets:
+        origin.at(f"/t/{TOKEN}/v2/{target}", always(reply))
+    with running_alone(tmp_path, "--registry", f"origin.test={origin.url}/t/{TOKEN}", "--log-level", "debug") as node:
+        replies = [
+            node.ask(f"/v2/{target}?ns=origin.test", headers={"User-Agent": "containerd/2"}) for target in targets
+        ]
+        shown = [f"{one.headers} {one.body!r}" for one in replies]
+        shown += [node.ask(f"/api/v1/{one}").body.decode() for one in LISTS]
+    assert origin.asked_for(f"/t/{TOKEN}/v2/{targets[0]}")
+    shown += [path.read_text(errors="replace") for path in tmp_path.rglob("*") if path.is_file()]
+    assert [line for text in shown for line in text.splitlines() if TOKEN in line] == []
