@@ -29,8 +29,8 @@ SEND_BYTES_MIN = 16 << 10
 SEND_BYTES_MAX = 4 << 20
 
 TLS_SEND_BYTES_MAX = 256 << 10
-"""With TLS, a response sends at most this many bytes at a time. OpenSSL keeps a buffer of that size for as long as the
-connection is open."""
+"""With TLS, a response sends at most this many bytes at a time. The event loop encrypts them, and the encrypted copy
+takes memory too."""
 
 LOOP_BYTES_MAX = 1 << 20
 """The event loop itself reads at most this many bytes of a file at a time. A larger read runs in a thread, because it

@@ -7,11 +7,13 @@ draining listener would close a connection that still has the end of a response 
 
 import asyncio
 import ssl
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from typing import Any
 
 _RECORD_BYTES = 16 << 10
+_PIECE_BYTES = 4 * _RECORD_BYTES
+"""OpenSSL gets at most this many bytes at a time, because its buffers never shrink while the connection is open."""
 
 
 class TlsTransport:
@@ -35,19 +37,15 @@ class TlsTransport:
 
         If the client violates TLS or rejects the certificate, the connection is closed, and the result is empty.
         """
-        self._incoming.write(data)
-        plain = bytearray()
         try:
-            with suppress(ssl.SSLWantReadError):
-                while record := self._tls.read(_RECORD_BYTES):
-                    plain += record
+            plain = b"".join(record for piece in _pieces(data) for record in self._decrypted(piece))
         except ssl.SSLError:
             self._transport.write(self._outgoing.read())  # The alert tells the client what has failed.
             self._transport.close()
             return b""
         if self._outgoing.pending:
             self._transport.write(self._outgoing.read())
-        return bytes(plain)
+        return plain
 
     def write(self, data: bytes) -> None:
         """Encrypt and send `data`."""
@@ -55,6 +53,20 @@ class TlsTransport:
 
     def writelines(self, parts: Iterable[bytes]) -> None:
         """Encrypt `parts`, and send them together."""
-        for part in parts:
-            self._tls.write(part)
-        self._transport.write(self._outgoing.read())
+        self._transport.writelines([self._encrypted(piece) for part in parts for piece in _pieces(part)])
+
+    def _decrypted(self, piece: memoryview) -> Iterator[bytes]:
+        self._incoming.write(piece)
+        with suppress(ssl.SSLWantReadError):
+            while record := self._tls.read(_RECORD_BYTES):
+                yield record
+            self._incoming.read()  # The client has ended TLS. OpenSSL would never read what it sends afterwards.
+
+    def _encrypted(self, piece: memoryview) -> bytes:
+        self._tls.write(piece)
+        return self._outgoing.read()
+
+
+def _pieces(data: bytes) -> Iterator[memoryview]:
+    view = memoryview(data)
+    return (view[start : start + _PIECE_BYTES] for start in range(0, len(view), _PIECE_BYTES))

@@ -3,7 +3,8 @@
 import asyncio
 import socket
 import ssl
-from contextlib import closing
+from contextlib import closing, suppress
+from types import SimpleNamespace
 
 import pytest
 
@@ -11,6 +12,7 @@ from app.containerd.mirrors.certificate import MirrorCertificate, certificate_in
 from app.server import limits
 from app.server.for_clients import serve_clients
 from app.server.sockets import Endpoint, bind
+from app.server.tls_transport import TlsTransport
 from app.settings import Address
 from tests.server.responding import CLOSE, REQUEST, app_sending, begin, five_bytes, respond
 from tests.support.waiting import until
@@ -111,3 +113,37 @@ async def test_key_is_used_once_it_exists_and_after_it_is_deleted(folder, tmp_pa
         assert (await exchange(listener, trusting(folder))).endswith(b"bytes")
         key_file(tmp_path, HOST).unlink()
         assert (await exchange(listener, trusting(folder))).endswith(b"bytes")
+
+
+class TestMemory:
+    """OpenSSL's buffers, which the listener's limits do not count."""
+
+    @staticmethod
+    def connect(folder) -> tuple[TlsTransport, ssl.SSLObject, ssl.MemoryBIO]:
+        """Returns the server, the client, and what the client has sent since the handshake."""
+        to_client, to_server = ssl.MemoryBIO(), ssl.MemoryBIO()
+        wire = SimpleNamespace(write=to_client.write, writelines=lambda _parts: None)
+        server = TlsTransport(wire, MirrorCertificate(folder, HOST).context())
+        client = trusting(folder).wrap_bio(to_client, to_server, server_hostname=HOST)
+        for _ in range(2):
+            with suppress(ssl.SSLWantReadError):
+                client.do_handshake()
+            server.decrypt(to_server.read())
+        return server, client, to_server
+
+    def test_bytes_after_the_clients_alert_are_dropped(self, folder):
+        server, client, sent = self.connect(folder)
+        client.write(b"request")
+        with suppress(ssl.SSLWantReadError):
+            client.unwrap()
+        assert server.decrypt(sent.read()) == b"request"
+        assert server.decrypt(bytes(1 << 20)) == b""
+        assert server._incoming.pending == 0
+
+    def test_large_body_is_encrypted_in_pieces(self, folder):
+        server, _, _ = self.connect(folder)
+        pieces: list[bytes] = []
+        server._transport.writelines = pieces.extend
+        server.write(bytes(4 << 20))
+        assert sum(map(len, pieces)) > 4 << 20
+        assert max(map(len, pieces)) < 100_000
