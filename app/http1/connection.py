@@ -45,8 +45,9 @@ class Connection:
             runs inside another, and the inner session is an `SSLObject` because `SSLSocket` cannot be nested.
         is_reusable: whether the last response has ended, and the server expects another request.
         receive_into: a function that reads into a buffer, like `socket.recv_into`, and returns 0 at the end of the
-            connection. It does not send queued data, so call `receive` once before using it. Where possible it is the
-            socket's own method, which saves a Python call for each TLS record.
+            connection, or raises SSLEOFError if TLS ends without a closure alert. It does not send queued data, so call
+            `receive` once before using it. Where possible it is the socket's own method, which saves a Python call for
+            each TLS record.
     """
 
     def __init__(self, connected: socket.socket) -> None:
@@ -64,7 +65,9 @@ class Connection:
         """Switch the connection to TLS. The server's certificate must be valid for `host`. Call `shake_hands` next."""
         self._has_answered = False
         if self.tls is None:
-            self._socket = context.wrap_socket(self._socket, server_hostname=host, do_handshake_on_connect=False)
+            self._socket = context.wrap_socket(
+                self._socket, server_hostname=host, do_handshake_on_connect=False, suppress_ragged_eofs=False
+            )
             self.tls = self._socket
             self.receive_into = partial(self._socket.read, _RECORD_BYTES)  # type: ignore[assignment]  # A count.
         else:
@@ -88,25 +91,28 @@ class Connection:
             data = self._outgoing.read()
         self._unsent += data
 
-    def receive(self, size_max: int) -> bytes:
+    def receive(self, size_max: int, *, needs_alert: bool = False) -> bytes:
         """Send the queued data, and return up to `size_max` received bytes.
 
         If the server has closed the connection, this returns `b""`. If it has done so without ever sending a byte, this
-        raises ConnectionResetError instead.
+        raises ConnectionResetError instead. With `needs_alert`, it raises SSLEOFError if a TLS connection has ended
+        without a closure alert.
         """
         self._flush()
         buffer = memoryview(bytearray(size_max))
-        count = self.receive_into(buffer)
+        try:
+            count = self.receive_into(buffer)
+        except ssl.SSLEOFError:  # Many servers close without an alert.
+            if needs_alert:
+                raise
+            count = 0
         if not (count or self._has_answered):
             raise ConnectionResetError("closed before a response")
         self._has_answered = True
         return bytes(buffer[:count])
 
     def _receive_within_tls(self, inner: ssl.SSLObject, buffer: memoryview) -> int:
-        try:
-            data = self._within_tls(lambda: inner.read(min(len(buffer), _RECORD_BYTES)))
-        except ssl.SSLEOFError:  # Many servers close without an alert. `SSLSocket` accepts that too.
-            return 0
+        data = self._within_tls(lambda: inner.read(min(len(buffer), _RECORD_BYTES)))
         buffer[: len(data)] = data
         return len(data)
 

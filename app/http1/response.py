@@ -8,6 +8,7 @@ come.
 
 import math
 import re
+import ssl
 import sys
 import threading
 import time
@@ -188,6 +189,8 @@ class Response:
                     self.is_over = self._filled < size
         except NOT_YET:
             return False
+        except ssl.SSLEOFError:
+            self.is_over = True
         return True
 
     def _pass_on(self, buffer: memoryview, write: Callable[[memoryview], None]) -> int:

@@ -205,7 +205,7 @@ class UpstreamSource:
         `selection` has the request headers that select a range. If it is empty, or upstream does not send the range,
         the body is the whole file. The caller must close the body.
         """
-        chain = Chain(self._client)
+        chain = Chain(self._client, needs_alert=isinstance(location, FileAtUrl))  # A blob has its digest.
 
         async def ask_for(headers: Mapping[str, str]) -> UpstreamResponse:
             send = sending(chain.get, headers)

@@ -31,6 +31,9 @@ REQUESTER = "peerd.requester"
 ON_CONNECTED = "peerd.on_connected"
 """The key in an httpx request's `extensions` for a function to call once connected. The value may be None."""
 
+NEEDS_ALERT = "peerd.needs_alert"
+"""The key in an httpx request's `extensions` for the argument `needs_alert` of `ControlClient.stream`."""
+
 HEADERS = "peerd.headers"
 """The key in an httpx response's `extensions` for its headers.
 
@@ -99,7 +102,8 @@ class GuardedTransport(httpx.AsyncBaseTransport):
         """Send `request` on `connection`, and return the response. The connection is in use until `held` is closed."""
         async with AsyncExitStack() as stack:
             stack.enter_context(self._pool.using(request.extensions[ROUTE], lambda: connection, handle=request))
-            protocol = httpcore.AsyncHTTP11Connection(request.url.origin, _HttpcoreStream(connection))
+            stream = _HttpcoreStream(connection, request.extensions[NEEDS_ALERT])
+            protocol = httpcore.AsyncHTTP11Connection(request.url.origin, stream)
             stack.callback(lambda: setattr(connection, "is_reusable", protocol.is_idle()))
             if on_connected := request.extensions[ON_CONNECTED]:
                 on_connected()
@@ -145,6 +149,7 @@ class _HttpcoreStream(httpcore.AsyncNetworkStream):
     """
 
     connection: Connection
+    needs_alert: bool
     received_bytes: int = 0
     postponed: OSError | None = None
 
@@ -171,11 +176,11 @@ class _HttpcoreStream(httpcore.AsyncNetworkStream):
         """
         if self.postponed is not None:
             raise self.postponed
-        buffers = [self.connection.receive(max_bytes)]
+        buffers = [self.connection.receive(max_bytes, needs_alert=self.needs_alert)]
         count = len(buffers[0])
         try:
             while buffers[-1] and count < _BUFFER_BYTES <= self.received_bytes:
-                buffers.append(self.connection.receive(max_bytes))
+                buffers.append(self.connection.receive(max_bytes, needs_alert=self.needs_alert))
                 count += len(buffers[-1])
         except NOT_YET:
             pass
@@ -277,12 +282,14 @@ class ControlClient:
         content: bytes | None = None,
         on_connected: Callable[[], None] | None = None,
         headers_seconds: float | None = None,
+        needs_alert: bool = False,
     ) -> AsyncIterator[StreamedUpstreamResponse]:
         """Send a request to `hop`, and yield the response. If the body stays unread, its connection is closed.
 
         The response timeout applies to the wait for the headers, unless `headers_seconds` is given instead. It also
         applies to each read of the body. `on_connected` is called once the connection to the server is open, including
-        any proxy tunnel.
+        any proxy tunnel. With `needs_alert`, a body that ends with its TLS connection is complete only after a closure
+        alert (RFC 9112, section 9.8). Use it if nothing else would show that the body was cut.
 
         Raises:
             UpstreamForbidden: the name resolves to a forbidden address.
@@ -303,6 +310,7 @@ class ControlClient:
                 ROUTE: route,
                 REQUESTER: hop.url.requester,
                 ON_CONNECTED: on_connected,
+                NEEDS_ALERT: needs_alert,
             },
         )
         async with AsyncExitStack() as stack:

@@ -17,12 +17,14 @@ class Chain:
     """Sends the requests for one file one after the other, and records the redirects among the responses.
 
     The chain owns the last successful response, with its unread body, until `take_body` or `aclose` is called.
+    `needs_alert` is that of `ControlClient.stream`.
     """
 
     _last: StreamedUpstreamResponse
 
-    def __init__(self, client: ControlClient) -> None:
+    def __init__(self, client: ControlClient, *, needs_alert: bool) -> None:
         self._client = client
+        self._needs_alert = needs_alert
         self._asked_at = time.time()
         self._redirects: list[freshness.StatusAndHeaders] = []
         self._open = AsyncExitStack()
@@ -33,7 +35,8 @@ class Chain:
         The body of a 200 or 206 stays unread, for `take_body`.
         """
         await self.aclose()
-        response = await self._open.enter_async_context(self._client.stream("GET", hop, headers=headers))
+        request = self._client.stream("GET", hop, headers=headers, needs_alert=self._needs_alert)
+        response = await self._open.enter_async_context(request)
         if response.status in (200, 206):
             self._last = response
             return UpstreamResponse(response.status, response.headers)
