@@ -68,6 +68,10 @@ class Installation:
         pods = self._cluster.get("pods -n peerd-ns --selector app=peerd")["items"]
         return {pod["spec"].get("nodeName"): pod for pod in pods}
 
+    def pod_names(self) -> set[str]:
+        """The names of peerd's pods. During a takeover, a node has two."""
+        return {pod["metadata"]["name"] for pod in self._cluster.get("pods -n peerd-ns --selector app=peerd")["items"]}
+
     def containers(self) -> set[str]:
         """The IDs of peerd's containers, which change at each restart."""
         return {pod["status"]["containerStatuses"][0]["containerID"] for pod in self.pods().values()}

@@ -90,6 +90,11 @@ class Node:
         """The text of each `hosts.toml`, by registry."""
         return {path.parent.name: path.read_text() for path in self.path(MIRRORS).glob("*/hosts.toml")}
 
+    def mirror_entries(self) -> set[str]:
+        """The names of all files, folders and links in containerd's mirror folder, and of peerd's link to it."""
+        folder = self.path(MIRRORS)
+        return {path.name for path in (*folder.rglob("*"), *folder.parent.glob(f"{folder.name}:*"))}
+
     @property
     def _first_process(self) -> int:
         return int(Path(f"/proc/{self.program.pid}/task/{self.program.pid}/children").read_text())

@@ -27,10 +27,6 @@ def ready_seconds(pod: Document) -> float:
     return (datetime.now(UTC) - datetime.fromisoformat(since)).total_seconds()
 
 
-def pod_names(cluster: Cluster) -> set[str]:
-    return {pod["metadata"]["name"] for pod in cluster.get("pods -n peerd-ns --selector app=peerd")["items"]}
-
-
 class TestReadme:
     @pytest.fixture(scope="class", autouse=True)
     @staticmethod
@@ -72,11 +68,11 @@ class TestReadme:
         values = Page.named("docs/registries.md").blocks("yaml")[0]
         # Kubernetes may never end a pod that is younger than the new `minReadySeconds` (docs/upgrading.md).
         cluster.wait_until(lambda: min(map(ready_seconds, peerd.pods().values())) > 40, "the pods are old enough")
-        old_pods = pod_names(cluster)
+        old_pods = peerd.pod_names()
 
         def upgrade() -> None:
             peerd.apply(values, f"{ALL_AT_ONCE} --set peerd.takeOver=true")
-            cluster.wait_until(partial(pod_names, cluster), "the old pods end", holds=old_pods.isdisjoint)
+            cluster.wait_until(peerd.pod_names, "the old pods end", holds=old_pods.isdisjoint)
 
         with ThreadPoolExecutor(1) as thread:
             upgrading = thread.submit(upgrade)

@@ -4,6 +4,9 @@ import itertools
 import re
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
+
+import pytest
 
 from tests.docs.markdown import Page
 from tests.e2e.cluster import Cluster
@@ -11,6 +14,8 @@ from tests.e2e.images import CURRENT, image_of_release
 from tests.e2e.installation import ALL_AT_ONCE, LAST_RELEASE, Installation
 from tests.e2e.pods import run_on, spec
 from tests.e2e.upstreams import MIB, Upstreams
+
+CA_AND_KEY = {"peerd-127.30.0.1.pem", ".peerd-127.30.0.1.key"}
 
 _numbers = itertools.count()
 
@@ -37,29 +42,54 @@ def peerd_urls(cluster: Cluster) -> set[str]:
     return {url for text in texts for url in re.findall(r"https?://127\.[\d.]+:\d+", text)}
 
 
-def test_upgrade_rollback_and_uninstall(cluster: Cluster, peerd: Installation, upstreams: Upstreams) -> None:
-    peerd.install_for_production(ALL_AT_ONCE, LAST_RELEASE)
-    cached = upstreams.push("quay.io/acme/cached:1")
+def replace_pods(cluster: Cluster, peerd: Installation, change: Callable[[], object]) -> None:
+    """Call `change`, and wait until the pods from before have ended. With a takeover, they outlast the rollout."""
+    old_pods = peerd.pod_names()
+    change()
+    peerd.wait_for_rollout()
+    cluster.wait_until(peerd.pod_names, "the old pods end", holds=old_pods.isdisjoint)
+
+
+@pytest.mark.parametrize("takes_over", [False, True], ids=["restart", "takeover"])
+def test_upgrade_rollback_and_uninstall(
+    cluster: Cluster, peerd: Installation, upstreams: Upstreams, takes_over: bool
+) -> None:
+    options = f"{ALL_AT_ONCE} --set peerd.takeOver={str(takes_over).lower()}"
+    peerd.install_for_production(options, LAST_RELEASE)
+    old_entries = [node.mirror_entries() for node in cluster.nodes]
+    cached = upstreams.push(f"quay.io/acme/cached-{takes_over:d}:1")
     peerd.run(f"preheat {cached.name}")
 
     cluster.follow("docs/upgrading.md", "debug POD")
     values = Page.named("docs/upgrading.md").blocks("yaml")[0]
-    during_pulls(cluster, upstreams, lambda: peerd.apply(values, "--set peerd.maxUnavailable=1"))
+    # A takeover needs 35 seconds for each round, so it has only one.
+    upgrade = partial(peerd.apply, values, "" if takes_over else "--set peerd.maxUnavailable=1")
+    during_pulls(cluster, upstreams, partial(replace_pods, cluster, peerd, upgrade))
     cluster.follow("docs/upgrading.md", "rollout status")
     assert images_of(peerd) == {CURRENT}
     assert "Sharing works" in peerd.run("selftest")
     assert peerd_urls(cluster) == {"https://127.30.0.1:61000"}
-    app = upstreams.push("quay.io/acme/over-tls:1")
+    assert [node.mirror_entries() for node in cluster.nodes] == [old | CA_AND_KEY for old in old_entries]
+    app = upstreams.push(f"quay.io/acme/over-tls-{takes_over:d}:1")
     run_on(cluster, cluster.nodes, spec(app.name))
     assert app.copies() < len(cluster.nodes), "the pulls have gone through peerd"
 
-    cluster.shell("helm rollback peerd")
-    during_pulls(cluster, upstreams, peerd.wait_for_rollout)
+    rollback = partial(cluster.shell, "helm rollback peerd")
+    during_pulls(cluster, upstreams, partial(replace_pods, cluster, peerd, rollback))
     assert images_of(peerd) == {image_of_release(LAST_RELEASE)}
     assert peerd_urls(cluster) == {"http://127.0.0.1:30000"}
+    assert [node.mirror_entries() - CA_AND_KEY for node in cluster.nodes] == old_entries
     run_on(cluster, cluster.nodes, spec(cached.name))
     assert 1 <= cached.copies() < 2, "the caches have survived both changes"
 
-    cluster.shell("helm uninstall peerd")
-    assert [node.mirror_files() for node in cluster.nodes] == [{}] * 3
-    run_on(cluster, cluster.nodes, spec(upstreams.push("quay.io/acme/afterwards:1").name))
+    uninstall = partial(cluster.shell, "helm uninstall peerd --wait")
+    during_pulls(cluster, upstreams, uninstall)
+    assert [node.mirror_entries() - CA_AND_KEY for node in cluster.nodes] == [set()] * 3
+
+    # That was the last release's uninstall, which does not know the CA.
+    peerd.begin_install(options)
+    peerd.wait_for_one_cluster()
+    assert peerd_urls(cluster) == {"https://127.30.0.1:61000"}
+    during_pulls(cluster, upstreams, uninstall)
+    assert [node.mirror_entries() for node in cluster.nodes] == [set()] * 3
+    run_on(cluster, cluster.nodes, spec(upstreams.push(f"quay.io/acme/afterwards-{takes_over:d}:1").name))
