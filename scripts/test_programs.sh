@@ -21,7 +21,7 @@ fi
 xargs --max-procs 0 -L 1 env >/dev/null 8>&- <<END
 ./debian_programs.sh $for_smoke_tests chromium curl docker-compose docker.io mmdebstrap openssl podman prometheus skopeo \
     jq slirp4netns xfsprogs
-./go_programs.sh containerd oras
+./go_programs.sh containerd nerdctl oras
 ./conda_programs.sh ollama llama.cpp kubernetes-server kubernetes-client helm etcd crane oras
 ./npm_programs.sh azurite
 END

@@ -96,14 +96,16 @@ def running_registry(
     host: Host | None = None,
     port: int = 0,
     tls: Path | None = None,
+    client_ca: Path | None = None,
 ) -> Iterator[Registry]:
     """Run a registry within this block, on `host` or on loopback.
 
     `with_password` requires `USER` and `PASSWORD`; `auth` sets another login.
-    `tls` is a file with a key and its certificate.
+    `tls` is a file with a key and its certificate. With `client_ca`, clients need a certificate from that CA.
     """
     address, port = host.address if host else "127.0.0.1", port or free_port()
-    https = {"tls": {"certificate": str(tls), "key": str(tls)}} if tls else {}
+    clients = {"clientcas": [str(client_ca)]} if client_ca else {}
+    https = {"tls": {"certificate": str(tls), "key": str(tls), **clients}} if tls else {}
     config: dict[str, object] = {
         "version": "0.1",
         "log": {"level": "warn", "accesslog": {"disabled": False}},

@@ -4,6 +4,7 @@ import base64
 import datetime as dt
 import json
 import time
+from collections.abc import Sequence
 from pathlib import Path
 from urllib.parse import parse_qsl
 
@@ -25,12 +26,14 @@ class TokenServer:
     Attributes:
         rights: the repositories that each valid secret may pull. A secret is `user:password`, or `:` and an identity
             token, which works only as a refresh token.
+        public: the repositories that all clients may pull.
         logins: the secret of each request that had one.
         config: docker-registry's setting `auth`.
     """
 
-    def __init__(self, origin: Origin, folder: Path, rights: dict[str, list[str]]) -> None:
+    def __init__(self, origin: Origin, folder: Path, rights: dict[str, list[str]], public: Sequence[str] = ()) -> None:
         self.rights = rights
+        self.public = public
         self.logins: list[str] = []
         self._key = ec.generate_private_key(ec.SECP256R1())
         name, now, day = x509.Name.from_rfc4514_string(f"CN={_NAME}"), dt.datetime.now(dt.UTC), dt.timedelta(days=1)
@@ -46,7 +49,7 @@ class TokenServer:
             if secret not in self.rights or (secret.startswith(":") and asked.method != "POST"):
                 await wire.send(response(401))
                 return
-        token = self._token(self.rights[secret] if secret else [])
+        token = self._token([*self.public, *(self.rights[secret] if secret else ())])
         await wire.send(response(200, json.dumps({"token": token, "access_token": token, "expires_in": 900}).encode()))
 
     def _token(self, repositories: list[str]) -> str:
