@@ -1940,7 +1940,7 @@ components:
           example:
             errors:
               - code: UNAUTHORIZED
-                message: "upstream answers 401 for https://ghcr.io/v2/team/app/manifests/v1: it requires another credential"
+                message: "upstream answers 401 for https://ghcr.io/team/app: it requires another credential"
                 detail: { advice: "send a credential that upstream accepts, or give the node a credential with --registry-auth, which lets every pod pull what it opens" }
     OciDenied:
       description: The registry responded 403, which only containerd gets to see. On `--hub-addr`, a host is not in `--pod-hosts`.
@@ -1951,7 +1951,7 @@ components:
           example:
             errors:
               - code: DENIED
-                message: "upstream answers 403 for https://ghcr.io/v2/team/app/manifests/v1: it requires another credential"
+                message: "upstream answers 403 for https://ghcr.io/team/app: it requires another credential"
                 detail: { advice: "send a credential that upstream accepts, or give the node a credential with --registry-auth, which lets every pod pull what it opens" }
     OciUnavailable:
       description: The registry failed, is too slow or cannot be reached. Only containerd gets this response.
@@ -1973,7 +1973,7 @@ components:
           example:
             errors:
               - code: DENIED
-                message: "upstream answers 403 for https://ghcr.io/v2/org/app/tags/list: it requires another credential"
+                message: "upstream answers 403 for https://ghcr.io/org/app: it requires another credential"
                 detail: null
     OciListUnknown:
       description: The registry has no such list, or this node does not mirror the registry.

@@ -555,7 +555,8 @@ class Registries:
         may_be_blocked = response.status == 403 and not await self._needs_headers(scope)
         if may_be_blocked and await is_blocked(self._client, scope.url, hop, response):
             raise UpstreamBlocked(blocked_text(hop.url), status=403)
-        text = failure_text(response, str(scope.url))
+        # Not the whole URL: other clients may get this error too, and a folder of `--registry` may be a token.
+        text = failure_text(response, f"{scope.url.origin}/{scope.repository}")
         raise UpstreamDenied(text, status=response.status, challenge=_challenge(scope, log_in))
 
     async def _needs_headers(self, scope: LoginScope) -> bool:

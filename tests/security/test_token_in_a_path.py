@@ -85,7 +85,7 @@ def test_errors_of_a_hub_hide_the_token_in_its_url(origin: Origin, tmp_path: Pat
     assert [line for text in shown for line in text.splitlines() if TOKEN in line] == []
 
 
-@pytest.mark.parametrize("reply", [response(501), response(404), response(200, b"x")], ids=["501", "404", "200"])
+@pytest.mark.parametrize("reply", [response(501), response(401), response(200, b"x")], ids=["501", "401", "200"])
 def test_errors_of_a_registry_hide_the_token_in_its_url(origin: Origin, tmp_path: Path, reply: bytes) -> None:
     targets = ("app/manifests/1", f"app/blobs/sha256:{'a' * 64}", "app/tags/list")
     for target in targets:

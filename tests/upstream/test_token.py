@@ -284,6 +284,14 @@ async def test_refusal_of_token_server_is_remembered_for_other_layers(with_token
     assert (len(store.asked), len(server.asked)) == (1, 1)
 
 
+async def test_remembered_denial_does_not_name_another_clients_tag(with_tokens) -> None:
+    source, _, _ = await with_tokens(TokenServer(), Registry(accepts=set()))
+    for reference in ("private-tag", "v2"):
+        with pytest.raises(UpstreamDenied) as denial:
+            await source.manifest_stat(manifest("example.local", reference))
+    assert "private-tag" not in str(denial.value)
+
+
 @pytest.mark.parametrize(
     "realm",
     [
