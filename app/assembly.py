@@ -277,15 +277,21 @@ async def _build(
         core,
         store,
         upstream,
-        peer_reports=cluster.peer_reports,
+        peers=cluster.access_peers,
         listener=base.advertiser.store_keys(),
-        replica_calls=cluster.replicas,
         peer_delay=cluster.peer_delay,
         kept=keeping.repositories,
         metrics=metrics,
         tasks=tasks,
     )
-    hubs = open_hubs(settings.hub, upstream.hub_api, core, access_control.own_access, access_control.labels)
+    hubs = open_hubs(
+        settings.hub,
+        upstream.hub_api,
+        core,
+        access_control.own_access,
+        access_control.labels,
+        ttl_seconds=settings.model_seconds,
+    )
     preparing = Preparing(
         settings,
         cache,

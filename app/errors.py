@@ -19,6 +19,7 @@
     ├── UpstreamError                   upstream denied the request or failed, or must not be asked
     │   ├── UpstreamDenied              401, 403: it requires another credential
     │   │   ├── UpstreamBlocked         the 403 of a firewall or a CDN, which says nothing about the credential
+    │   │   ├── LoginWanted             a challenge that containerd should answer with its pull secret
     │   │   └── NodeNotLoggedIn         the node's credential provider had no current password
     │   ├── UpstreamUnavailable         no usable response, such as 429; other clients may get one
     │   │   ├── UpstreamDown            no connection, no response, or 5xx: an outage
@@ -140,6 +141,10 @@ class UpstreamBlocked(UpstreamDenied):
     Clients get that status. But the response says nothing about the client's credential, so the access check treats it
     like a 429 and not as a denial.
     """
+
+
+class LoginWanted(UpstreamDenied):
+    """A registry wants a token, and the client should be asked for its pull secret first. This denies nobody."""
 
 
 class NodeNotLoggedIn(UpstreamDenied):

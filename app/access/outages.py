@@ -72,6 +72,10 @@ IMAGE_SECONDS_MAX = 20.0
 """If a slow registry keeps responding but the lookup is still unfinished after this time, the fallback is served.
 containerd gives up after 30 s."""
 
+ANONYMOUS_SECONDS = 2.0
+"""How long a client with a credential waits for an anonymous request. After a 429, the node delays its anonymous
+requests to that host, which should not hold up that client."""
+
 REUSE_SECONDS = 5.0
 """After a fallback was served, an identical request gets that fallback for at most this long, without a new request to
 upstream."""
@@ -114,8 +118,8 @@ class Fallback(Generic[T]):
     """
 
     serve: Callable[[PeerdError], Awaitable[T]]
-    needs_outage: bool
     silent_seconds: float = SILENT_SECONDS
+    needs_outage: bool = False
     is_reusable: bool = True
     is_kept: bool = False
 

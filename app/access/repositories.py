@@ -4,9 +4,11 @@ The same blob or file can be requested on `/v2` or `/hf`, and by its URL on `/bl
 apply on all of these routes.
 """
 
+import hashlib
 import re
 from collections.abc import Callable, Mapping
 from typing import Final
+from urllib.parse import urlsplit
 
 from app import docker_hub
 from app.access.request import ParentRepository
@@ -27,6 +29,12 @@ class Repositories:
     def __init__(self, registries: Mapping[str, str]) -> None:
         self.of_hubs: list[Callable[[str], ParentRepository | None]] = []
         self._names = {url: name for name, url in {docker_hub.NAME: docker_hub.URL, **registries}.items()}
+        self._hosts = {normal_registry(name): urlsplit(url).netloc for name, url in registries.items()}
+
+    def host_id(self, host: str) -> str:
+        """Return a hash of a host. It is the same for a registry's name, and for the host of the registry's URL."""
+        name = normal_registry(host)
+        return hashlib.sha256(normal_registry(self._hosts.get(name, name)).encode()).hexdigest()[:16]
 
     def of_url(self, url: str) -> ParentRepository | None:
         """Return the repository to which the URL of a blob, manifest or model file belongs; None for other URLs."""
@@ -43,5 +51,5 @@ def scope_of(location: BlobInRegistry | ManifestInRegistry) -> Name:
 
 
 def full_name(registry: str, repository: str) -> str:
-    """Return `registry/repository` in the normalized spelling that access records use."""
+    """Return `registry/repository` in the normalized spelling that scopes use."""
     return f"{normal_registry(registry)}/{normal_repository(registry, repository)}"

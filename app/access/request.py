@@ -10,13 +10,12 @@ import math
 from abc import ABC, abstractmethod
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Generic, Literal, Protocol, TypeVar
+from typing import Any, Generic, Literal, Protocol, TypeVar
 
-from app.access.formats import AccessRecord
 from app.access.outages import SILENT_SECONDS
-from app.access.rules.decision import Identity, Visibility
+from app.access.rules.decision import Identity
 from app.content.key import ContentKey
-from app.content.location import BlobInRegistry, ManifestInRegistry, Requested
+from app.content.location import BlobInRegistry, Login, ManifestInRegistry, Requested
 from app.content.names import Name, Resolution
 from app.errors import PeerdError, SourceLied
 from app.response_date import ResponseDate
@@ -52,7 +51,7 @@ class ContentVersion(Generic[T]):
             None means that any size is accepted.
         response_date: when upstream resolved the URL or model revision to this version; None if the content was
             requested by digest, or is not cached.
-        visibility: whether the version is already known to be public or private, without any access record.
+        is_public: whether the version is known to be a response to an anonymous request, without any fact.
         usable_until: after this time, in seconds since the epoch, upstream forbids serving the version as a fallback.
     """
 
@@ -60,7 +59,7 @@ class ContentVersion(Generic[T]):
     details: T
     size: int | None = None
     response_date: ResponseDate | None = None
-    visibility: Visibility = Visibility.UNKNOWN
+    is_public: bool = False
     usable_until: float = math.inf
 
     def with_size(self, size: int | None) -> "ContentVersion[T]":
@@ -68,26 +67,25 @@ class ContentVersion(Generic[T]):
 
         This runs for every request, and `dataclasses.replace` would be slow.
         """
-        return ContentVersion(self.key, self.details, size, self.response_date, self.visibility, self.usable_until)
+        return ContentVersion(self.key, self.details, size, self.response_date, self.is_public, self.usable_until)
 
 
 @dataclass(frozen=True, slots=True)
 class ParentRepository:
     """The repository to which a requested URL belongs, such as a blob's URL on `/blobs`.
 
-    Grants are recorded for the URL. But a credential that is denied for the repository is also denied for the URL, and
+    Facts are recorded for the URL. But a credential that is denied for the repository is also denied for the URL, and
     the other way round.
 
     Attributes:
         scope: the repository.
         host: the repository's host name, which is an input to the hash of a credential.
-        shows_access: whether an authorization for the URL ends a denial for the repository. This is false for URLs that
-            may work without access to the repository, such as the model card of a gated model.
+        may_stay_public: whether the URL may be public although the repository is not, like the card of a gated model.
     """
 
     scope: Name
     host: str
-    shows_access: bool = True
+    may_stay_public: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -100,11 +98,9 @@ class AccessRequest(Generic[T]):
         parent: the repository, if `scope` is a URL that belongs to a repository.
         client: the credential, signature and headers that the client has presented.
         identities: the identities with which upstream is asked, in order. `client` is one of them.
-        digest_version: the requested content if the request has a digest, and otherwise None. The authorizer reuses
-            cached authorizations only for requests with a digest.
+        digest_version: the requested content if the request has a digest, and otherwise None.
+        begins_pull: whether upstream must be asked, with a new login, however fresh its last verdict is.
         stale_kind: the label for the metrics, if an outdated version is served in an outage.
-        is_trusted: whether the host is trusted. If such a host authorizes an anonymous request, the content becomes
-            public in all scopes, and not only in this scope.
         is_unrestricted_by_policy: whether every client may read the content during an outage, because of
             `--consent cluster`.
         silent_seconds: how long to wait for upstream before the last known version is served.
@@ -117,8 +113,8 @@ class AccessRequest(Generic[T]):
     client: Identity
     identities: Sequence[Identity]
     digest_version: ContentVersion[T] | None = None
+    begins_pull: bool = False
     stale_kind: StaleKind | None = None
-    is_trusted: bool = True
     is_unrestricted_by_policy: bool = False
     silent_seconds: float = SILENT_SECONDS
     timeout_seconds: float | None = None
@@ -143,15 +139,6 @@ class AccessRequest(Generic[T]):
         """The content key, if the content was requested by digest; otherwise None."""
         return self.digest_version.key if self.digest_version else None
 
-    def public_version(self, record: AccessRecord) -> ContentVersion[T] | None:
-        """Return the requested version if `record` shows that anonymous clients may read it in this scope.
-
-        Return None if the record has no such grant, or if the content was not requested by digest.
-        """
-        if self.digest_version is None or (principal := record.anonymous_in(self.scope)) is None:
-            return None
-        return self.digest_version.with_size(record.size_for(principal))
-
 
 class UpstreamLookup(ABC, Generic[T]):
     """Asks upstream about the content of one `AccessRequest`, on behalf of the authorizer.
@@ -160,8 +147,10 @@ class UpstreamLookup(ABC, Generic[T]):
     """
 
     @abstractmethod
-    async def ask(self, identity: Identity) -> ContentVersion[T]:
+    async def ask(self, identity: Identity, login: Login) -> ContentVersion[T]:
         """Request the content from upstream with `identity`, and return the version that upstream reports.
+
+        `login` matters only at a registry.
 
         Raises:
             UpstreamDenied, UpstreamRejected, ContentUnknown: upstream has denied the identity, or does not have the
@@ -185,6 +174,18 @@ class UpstreamLookup(ABC, Generic[T]):
         is the age of the login that produced the token.
         """
         return 0.0
+
+    async def has_failed_login(self, identity: Identity) -> bool:  # noqa: ARG002 -- for subclasses
+        """Return whether a registry has neither accepted nor denied the identity's last login, as with a 429."""
+        return False
+
+    def by_digest(self, version: ContentVersion[T]) -> "tuple[AccessRequest[Any], UpstreamLookup[Any]] | None":  # noqa: ARG002
+        """For a tag, return the request and the lookup for the manifest to which it has resolved; otherwise None."""
+        return None
+
+    def error_for(self, client: Identity, errors: Mapping[Identity, PeerdError]) -> PeerdError:
+        """Return the error that the client gets if upstream has authorized none of the identities in `errors`."""
+        return errors[client]
 
     async def node_identity(self) -> Identity | None:
         """Return the identity of the node credential, which the authorizer tries after the client's credential.
@@ -244,25 +245,16 @@ class Kept(Protocol):
     def revision(self) -> object:
         """Return a value that changes whenever an earlier result of `scopes` or `replicas` may be outdated."""
 
-    def is_list_complete(self) -> bool:
-        """Return whether this node knows the whole keep list. If False, `scopes` may omit some listed scopes."""
-
     def replicas(self, scope: Name) -> Sequence[str]:
         """Return the names of the live nodes that store a repository's or URL's content for the keep list.
 
-        These nodes also store its access list. The order of the names is the same on every node.
+        These nodes also replicate its facts. The order of the names is the same on every node.
         """
 
     def is_ready(self, scope: Name) -> bool:
         """Return whether some nodes keep this scope's content, and none of them has failed its last check.
 
         A check fails, for example, if upstream responds with 404.
-        """
-
-    def anonymous_denied_on(self, scope: Name) -> Collection[str]:
-        """Return the other live nodes that would not serve a file or model to anonymous clients in an outage.
-
-        `scope` is the URL or repository of a file or model on the keep list.
         """
 
     def replica_groups(self, key: ContentKey, scope: Name) -> Sequence[Collection[str]]:
@@ -273,12 +265,6 @@ class Kept(Protocol):
         - The nodes that advertise this content.
         - For each of the scope's entries in the keep list, the replicas of that entry.
         - All `replicas` of the scope, because they may still keep an older version.
-        """
-
-    def record(self, identity: str) -> AccessRecord | None:
-        """Return the access record with the ID `identity` from this node's kept copies, or None if they have none.
-
-        This works even if the keep list cannot be read.
         """
 
     def keeps(self, key: ContentKey, scope: Name) -> bool:
@@ -300,9 +286,10 @@ class Kept(Protocol):
     def is_deleted(self, key: ContentKey, scope: Name) -> bool:
         """Return whether a replica has found that upstream has deleted `key`, a blob or manifest of a kept image."""
 
-    async def is_at_upstream(self, location: BlobInRegistry | ManifestInRegistry) -> bool:
+    async def is_at_upstream(self, location: BlobInRegistry | ManifestInRegistry, *, is_public: bool) -> bool:
         """Have a node that keeps a blob or manifest request it from upstream, and return whether that works.
 
-        The result is False if `location` does not belong to a kept image. If that node finds that upstream has deleted
+        `is_public` says that the node needs no credential for that. The result is False if `location` does not belong
+        to a kept image. If that node finds that upstream has deleted
         some kept blobs or manifests, `is_deleted` reports them as soon as this method has returned.
         """

@@ -52,7 +52,7 @@ class Operations:
         me = settings.node_name
         access = access_control.own_access
         hosts = access_control.access.registry_hosts
-        purger = Purger(core.cache, core.resolver, threads=threads, registry_hosts=hosts)
+        purger = Purger(core.cache, core.resolver, access_control.store, threads=threads, registry_hosts=hosts)
         self.purge = partial(purger.purge_nodes, me=me, others=others)
         self.puller = Puller(
             core.cache,
@@ -67,7 +67,7 @@ class Operations:
             core.cache,
             store,
             access_control.labels,
-            access_control.records,
+            access_control.store,
             threads=threads,
             prepared=prepared,
             trusts_nodes=settings.tls is not None,

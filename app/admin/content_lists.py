@@ -16,7 +16,7 @@ from datetime import UTC, datetime
 from functools import partial
 from typing import Literal
 
-from app.access.records.local import LocalRecords
+from app.access.records.store import FactStore
 from app.access.rules.policy import Mode
 from app.api.models import Holders, Item, ItemList, MissingNodes, NodesByState, StateCounts
 from app.cache.chunk_cache import ChunkCache
@@ -122,7 +122,7 @@ class Items:
         cache: ChunkCache,
         store: ContainerdStore,
         labels: Labels,
-        records: LocalRecords,
+        facts: FactStore,
         *,
         threads: Threads,
         prepared: Callable[[], set[str]] = set,
@@ -133,7 +133,7 @@ class Items:
         self._cache = cache
         self._store = store
         self._labels = labels
-        self._records = records
+        self._facts = facts
         self._threads = threads
         self._prepared = prepared
         self._containerd_tags: dict[str, Digest] = {}
@@ -235,7 +235,7 @@ class Items:
         return labels[::-1]
 
     def _is_private(self, label: Label) -> bool:
-        return label.scope is not None and self._records.get(Name(label.scope)).is_private
+        return label.scope is not None and self._facts.of(Name(label.scope)).is_private
 
     async def _list(self, labels: Sequence[Label], limit: int, *, only_images: bool = False) -> NodeItems:
         async with self._listing:  # One list at a time, so that many lists do not starve other requests.

@@ -381,8 +381,8 @@ class Puller:
                 await self._check_cached(planned, found)
                 if found.content.digest is None:  # It was read as a plain file, so nothing shows that it is the layer.
                     job.parts.pop(str(planned.location.digest), None)
-                elif isinstance(location, FileAtUrl):
-                    await self._access.share_foreign_layer(location, found)
+                elif isinstance(location, FileAtUrl) and isinstance(planned.location, BlobInRegistry):
+                    self._access.share_foreign_layer(planned.location, location, found)
                 return
         reason = skipped_layer(planned.location.digest, errors)
         log.warning("skipping the %s", reason)

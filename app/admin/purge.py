@@ -2,7 +2,7 @@
 
 Clients that are reading a purged blob can finish, and containerd's own copies stay. Purging an image removes its
 top-level manifest, even if other tags refer to that manifest. The image's other manifests and blobs are removed unless
-another image in the node's cache needs them.
+another image in the node's cache needs them. The facts about who may read them go too, but no denial does.
 
 A purge never removes kept content, which may be the last copy. Any local client can purge, whereas only the operator
 can change the keep list.
@@ -12,6 +12,8 @@ import logging
 import os
 from collections.abc import AsyncIterator, Collection, Iterable, Mapping
 
+from app.access.records.store import FactStore
+from app.access.rules.facts import content_id
 from app.admin.purge_targets import parse_target
 from app.cache.chunk_cache import ChunkCache
 from app.cache.entry import Entry
@@ -43,10 +45,17 @@ class Purger:
     """Purges content on this node, and tells other nodes to do so."""
 
     def __init__(
-        self, cache: ChunkCache, resolver: Resolver, *, threads: Threads, registry_hosts: Collection[str]
+        self,
+        cache: ChunkCache,
+        resolver: Resolver,
+        facts: FactStore,
+        *,
+        threads: Threads,
+        registry_hosts: Collection[str],
     ) -> None:
         self._cache = cache
         self._resolver = resolver
+        self._facts = facts
         self._threads = threads
         self._registry_hosts = registry_hosts
 
@@ -82,6 +91,10 @@ class Purger:
         # Nothing is awaited from here on, so that no entry can become kept between this check and its removal.
         removed = [entry for entry in owned if not self._cache.is_kept(entry)]
         freed = sum(self._cache.forget(entry) for entry in removed)
+        keys = {*map(ContentKey.of_digest, parts), *(ContentKey(entry.meta.content_id) for entry in found)}
+        keys |= {target} if isinstance(target, ContentKey) else set()
+        kept = {ContentKey(entry.meta.content_id) for entry in owned if entry not in removed}
+        await self._facts.purge(set(map(content_id, keys)) - set(map(content_id, kept)))
         if removed or names:
             log.info("purged %s: %d blobs, %d bytes", target, len(removed), freed)
         return PurgeResult(freed, len(removed), names, roots, frozenset(parts), is_kept)
@@ -107,8 +120,8 @@ class Purger:
                 yield entry
 
     def _remembered(self, name: Name | None) -> dict[Name, Resolution]:
-        """Return the stored resolutions of a tag or URL: the current one, and any from before upstream deleted it."""
-        names = () if name is None else (name, Name.of_deleted(name))
+        """Return the stored resolutions of a tag or URL: the current one, and any that is only for outages."""
+        names = () if name is None else (name, Name.of_deleted(name), Name.of_pulled(name), Name.of_imported(name))
         return {one: known for one in names if (known := self._resolver.remembered(one)) is not None}
 
     async def _graph(self) -> Graph:

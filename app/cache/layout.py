@@ -14,9 +14,7 @@ A change to one of these files needs a step in `app.migrations` (docs/developmen
             data                    chunk i at i * chunk_size; sparse, so missing chunks take no disk space
             order                   a JSON list of the fragments that random reads needed; optional (`fragments`)
         v2/names/<aa>/<id>.json     the last known resolution of a tag or URL, or the digest of a file
-        v2/consent/<aa>/<id>.json   which clients upstream has allowed to read some content (`app/access/formats.py`)
-        v2/refused/*/<id>           a credential that upstream has denied; empty (`app/access/formats.py`)
-        v2/access/<line>            empty; its name says who may read a kept repository (`app/access/formats.py`)
+        v2/facts/                   who may read what (`app/access/records/fact_files.py`)
         v2/labels.json              the names that clients have requested
         v2/totals.json              the node's delivered and downloaded bytes (`app/observability/formats.py`)
         v2/pulls.json               recent pulls and downloads, and unused prepared layers (`app/admin/formats.py`)
@@ -159,9 +157,7 @@ class Layout:
         self._base = root / "v2"
         self.lock = root / "lock"
         self.readers = root / "readers"
-        self.records = self._base / "consent"
-        self.refusals = self._base / "refused"
-        self.access_lists = self._base / "access"
+        self.facts = self._base / "facts"
         self.labels = self._base / "labels.json"
         self.totals = self._base / "totals.json"
         self.pulls = self._base / "pulls.json"
@@ -201,14 +197,6 @@ class Layout:
     def name(self, identity: str) -> Path:
         """Return the file with the stored resolution of one tag or URL. `identity` is hexadecimal."""
         return self._base / "names" / identity[:2] / f"{identity}.json"
-
-    def access_record(self, identity: str) -> Path:
-        """Return the file of one access record. `identity` is hexadecimal."""
-        return self.records / identity[:2] / f"{identity}.json"
-
-    def access_records(self) -> Iterator[Path]:
-        """Yield the files of all access records."""
-        yield from self.records.glob("??/*.json")
 
     def contents(self) -> Iterator[Path]:
         """Yield the folders of all entries. Folders with other names are skipped, because peerd did not create them."""

@@ -4,7 +4,6 @@
 and do not appear in `repr`.
 """
 
-from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field, replace
 from functools import cached_property
 from typing import Literal
@@ -19,6 +18,19 @@ from app.content.url_names import in_message, public_name
 
 
 @dataclass(frozen=True, slots=True)
+class Login:
+    """How to log in at a registry for one request.
+
+    Attributes:
+        is_new: whether to ignore the remembered token and any remembered failure, so that the response is current.
+        stops_at_challenge: whether to raise LoginWanted instead of requesting a token.
+    """
+
+    is_new: bool = False
+    stops_at_challenge: bool = False
+
+
+@dataclass(frozen=True, slots=True)
 class BlobInRegistry:
     """A blob in an OCI registry.
 
@@ -27,6 +39,7 @@ class BlobInRegistry:
         peers_only: whether the blob must be found without asking the registry.
         can_log_in: whether the client has sent no credential yet, but would send peerd its pull secret after an
             authentication challenge.
+        has_pull_token: whether the request belongs to a pull of containerd, which has logged in at peerd.
     """
 
     registry: str
@@ -36,6 +49,8 @@ class BlobInRegistry:
     peers_only: bool = False
     requester: Requester = field(kw_only=True)
     can_log_in: bool = field(default=False, kw_only=True, compare=False)
+    has_pull_token: bool = field(default=False, kw_only=True, compare=False)
+    login: Login = field(default=Login(), kw_only=True, repr=False, compare=False)
 
     @property
     def host(self) -> str:
@@ -55,9 +70,8 @@ class ManifestInRegistry:
             serve a manifest only by tag, and others serve it by digest only after a request for the tag.
         peers_only: whether the manifest must be found without asking the registry.
         can_log_in: whether the client has sent no credential yet, but would send one after an authentication challenge.
-        on_denial: is called if upstream denies `authorization`. The call comes before the request is repeated without
-            the credential, because that second request may fail or hang.
-        asks_anew: whether to ask upstream even if it has recently responded with 404.
+        has_pull_token: whether the request belongs to a pull of containerd, which has logged in at peerd.
+        begins_pull: whether a request by digest is the first of a pull. A request for a tag always is.
     """
 
     registry: str
@@ -66,10 +80,11 @@ class ManifestInRegistry:
     authorization: str | None = field(default=None, repr=False, compare=False)
     tag: str | None = field(default=None, repr=False, compare=False)
     peers_only: bool = False
-    on_denial: Callable[[], Awaitable[None]] | None = field(default=None, repr=False, compare=False)
-    asks_anew: bool = field(default=False, repr=False, compare=False)
+    begins_pull: bool = field(default=False, repr=False, compare=False)
     requester: Requester = field(kw_only=True)
     can_log_in: bool = field(default=False, kw_only=True, compare=False)
+    has_pull_token: bool = field(default=False, kw_only=True, compare=False)
+    login: Login = field(default=Login(), kw_only=True, repr=False, compare=False)
 
     @property
     def host(self) -> str:

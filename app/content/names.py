@@ -28,12 +28,9 @@ class Name:
     Attributes:
         identity: the SHA-256 of the name's text, in hexadecimal. Nodes store and advertise this hash instead of the
             text.
-        is_file_scope: whether the name comes from `of_file_scope`. Access records of files have their own size limit,
-            so that they do not displace the records of images.
     """
 
     identity: str
-    is_file_scope: bool = field(default=False, repr=False, compare=False)
 
     @classmethod
     def of_tag(cls, registry: str, repository: str, tag: str) -> Self:
@@ -58,11 +55,6 @@ class Name:
         return cls(hashlib.sha256(f"scope:{scope}".encode()).hexdigest())
 
     @classmethod
-    def of_file_scope(cls, url: str) -> Self:
-        """Return the lookup key for the records of who may read the file at `url`."""
-        return replace(cls.of_scope(url), is_file_scope=True)
-
-    @classmethod
     def of_imports(cls, scope: "Name") -> Self:
         """Return the key that a node advertises if it has imported an image of repository `scope` from a file."""
         return cls(hashlib.sha256(f"imports:{scope.identity}".encode()).hexdigest())
@@ -74,8 +66,13 @@ class Name:
 
     @classmethod
     def of_pulled(cls, tag: "Name") -> Self:
-        """Return the lookup key for a tag's digest in a node's containerd, even if the tag has moved since."""
+        """Return the lookup key for a tag's digest in a containerd that has pulled it from the tag's repository."""
         return cls(hashlib.sha256(f"pulled:{tag.identity}".encode()).hexdigest())
+
+    @classmethod
+    def of_imported(cls, tag: "Name") -> Self:
+        """Return the lookup key for a tag's digest in a containerd that has got the image in any other way."""
+        return cls(hashlib.sha256(f"imported:{tag.identity}".encode()).hexdigest())
 
     @classmethod
     def of_former(cls, tag: "Name") -> Self:

@@ -17,7 +17,7 @@ from app.content.digest import Digest
 from app.content.file_headers import Fields
 from app.content.freshness import Freshness
 from app.content.key import ContentKey
-from app.content.location import FileAtUrl, HubRequest, Location, ManifestInRegistry, Requested
+from app.content.location import FileAtUrl, HubRequest, Location, ManifestInRegistry
 from app.content.names import Name, Resolution
 from app.content.passthrough import UnreadBody
 from app.content.requester import Requester
@@ -338,10 +338,11 @@ class Upstream(Source, Protocol):
         The body has the range that the request headers in `selection` name, or else the whole content.
         """
 
-    async def manifest_stat(self, location: ManifestInRegistry) -> ManifestStat:
+    async def manifest_stat(self, location: ManifestInRegistry, *, client_only: bool = False) -> ManifestStat:
         """Return the digest, type and size of the manifest that `location` currently refers to.
 
-        This sends a HEAD request, and a GET if the response to HEAD does not show that the content is a manifest.
+        This sends a HEAD request, and a GET if the response to HEAD does not show that the content is a manifest. With
+        `client_only`, the node credential is not used.
         """
 
     async def manifest(self, location: ManifestInRegistry) -> tuple[bytes, str]:
@@ -383,13 +384,6 @@ class RequestCollapser(Protocol):
 
     async def manifest(self, location: ManifestInRegistry) -> tuple[bytes, str] | None:  # noqa: ARG002
         """Get a manifest by its digest from a peer, and return its unverified bytes and its media type.
-
-        None means that this node must ask upstream itself.
-        """
-        return None
-
-    async def public_size(self, location: Requested) -> int | None:  # noqa: ARG002
-        """Return the size in bytes of content with a digest, if upstream serves it to anonymous requests.
 
         None means that this node must ask upstream itself.
         """

@@ -4,14 +4,14 @@ A lookup asks the hub whether it accepts an identity (no token, or the client's 
 `Authorizer` then decides whether the client is served.
 """
 
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from typing import TypeVar
 
-from app.access.checks.authorizer import Authorizer
 from app.access.request import ContentVersion, Inconclusive, UpstreamLookup
-from app.access.rules.decision import ANONYMOUS, Identity, Visibility
+from app.access.rules.decision import ANONYMOUS, Identity
 from app.content.key import ContentKey
-from app.content.names import Name, Resolution
+from app.content.location import Login
+from app.content.names import Resolution
 from app.hub.files import HubFile
 from app.hub.listing import FileListing, is_card
 from app.hub.metadata_cache import MetadataCache, Stored
@@ -54,7 +54,7 @@ class RepositoryLookup(UpstreamLookup[Listed]):
         self._metadata = metadata
         self._target = target
 
-    async def ask(self, identity: Identity) -> ContentVersion[Listed]:
+    async def ask(self, identity: Identity, login: Login) -> ContentVersion[Listed]:  # noqa: ARG002
         """Return the repository at the target's commit, if the hub lets this identity read all of its files.
 
         Raises:
@@ -122,28 +122,15 @@ class Responded:
 class ResponseLookup(UpstreamLookup[Responded]):
     """Checks whether an identity may read one file or one page of the API.
 
-    `authorization` is the client's `Authorization` header. `repository` is the scope under which grants and denials for
-    the whole repository are recorded, and `host` is the hub's host.
+    `authorization` is the client's `Authorization` header.
     """
 
-    def __init__(
-        self,
-        metadata: MetadataCache,
-        authorizer: Authorizer,
-        target: Target,
-        authorization: str | None,
-        *,
-        repository: Name,
-        host: str,
-    ) -> None:
+    def __init__(self, metadata: MetadataCache, target: Target, authorization: str | None) -> None:
         self._metadata = metadata
-        self._authorizer = authorizer
         self._target = target
         self._authorization = authorization
-        self._repository = repository
-        self._host = host
 
-    async def ask(self, identity: Identity) -> ContentVersion[Responded]:
+    async def ask(self, identity: Identity, login: Login) -> ContentVersion[Responded]:  # noqa: ARG002
         """Ask the hub with this identity, and return its response. Errors such as a missing file are returned too.
 
         Raises:
@@ -172,15 +159,7 @@ class ResponseLookup(UpstreamLookup[Responded]):
         if pinned is None or (known := await self._metadata.last_response(pinned, is_private=is_private)) is None:
             return None
         responded = Responded(pinned, known[0], identity.authorization)
-        version = _version(self._metadata, known[1], responded, is_private=is_private)
-        if is_private or version.key is None or not self._target.is_file or is_card(self._target.path):
-            return version
-        # A file that was public may have become private since. That is assumed if the hub has denied an anonymous
-        # request for any file of the repository.
-        is_anonymous_denied = await self._authorizer.cluster_records.is_anonymous_denied(
-            version.key, self._repository, self._host
-        )
-        return replace(version, visibility=Visibility.IN_DENIED_REPOSITORY) if is_anonymous_denied else version
+        return _version(self._metadata, known[1], responded, is_private=is_private)
 
 
 def _version(metadata: MetadataCache, found: Resolution, details: T, *, is_private: bool) -> ContentVersion[T]:
@@ -195,5 +174,5 @@ def _version(metadata: MetadataCache, found: Resolution, details: T, *, is_priva
         ContentKey.of_digest(found.digest),
         details,
         response_date=metadata.response_date(found),
-        visibility=Visibility.PRIVATE if is_private else Visibility.PUBLIC,
+        is_public=not is_private,
     )

@@ -37,7 +37,7 @@ def repository_scope(hub_url: str, target: Target) -> Name:
 
 def request_scope(hub_url: str, target: Target) -> Name:
     """Return the key under which nodes record who may read one file or page. All revisions have the same key."""
-    return Name.of_file_scope(f"{hub_url}/{target.at('')}")
+    return Name.of_scope(f"{hub_url}/{target.at('')}")
 
 
 def own_etag(file: Target) -> str:

@@ -18,7 +18,6 @@ from functools import partial
 from typing import Self, TypeVar
 
 from app.access.checks.content_access import ContentAccess
-from app.access.formats import AccessRecord
 from app.access.outages import SILENT_SECONDS
 from app.access.request import AccessRequest, ContentVersion, ParentRepository
 from app.access.rules.decision import ANONYMOUS, Identity
@@ -69,11 +68,19 @@ class Hub:
     """
 
     def __init__(
-        self, name: str, source: HubSource, core: Core, documents: Documents, access: ContentAccess, labels: Labels
+        self,
+        name: str,
+        source: HubSource,
+        core: Core,
+        documents: Documents,
+        access: ContentAccess,
+        labels: Labels,
+        *,
+        ttl_seconds: float,
     ) -> None:
         self.source = source
         self.blob_finder = core.blob_finder
-        self.metadata = MetadataCache(source, core, documents, ttl_seconds=access.authorizer.ttl_seconds)
+        self.metadata = MetadataCache(source, core, documents, ttl_seconds=ttl_seconds)
         self.files = HubFiles(name, source, core.blob_finder, access, labels)
         self.access = access
         self._documents = documents
@@ -86,7 +93,7 @@ class Hub:
         unreachable.
         """
         hub = copy.copy(self)
-        hub.metadata = MetadataCache(self.source, core, self._documents, ttl_seconds=access.authorizer.ttl_seconds)
+        hub.metadata = MetadataCache(self.source, core, self._documents, ttl_seconds=0.0)
         hub.files = self.files.with_access(access)
         hub.access = access
         return hub
@@ -191,22 +198,15 @@ class Hub:
             await self._readable_repository(tree, authorization)
             raise
 
-    async def recheck_public(self, tree: Target) -> None:
-        """If the hub has denied anonymous access to the repository, ask again, because it may be public by now."""
-        if self.access.authorizer.checks.was_denied(self._whole(tree, None)):
-            await self._readable_repository(tree, None)
-
     async def principals(self, tree: Target, commit: str) -> tuple[str, ...]:
         """Return the hashes of the tokens that this node has recorded as authorized for a private commit.
 
         Other nodes pass these hashes to `copied_files`, so that they accept the same tokens while the hub is down.
         """
         version = await self._last_private(tree, commit)
-        return (
-            ()
-            if version is None or version.key is None
-            else self.access.authorizer.cluster_records.principals(version.key)
-        )
+        if version is None or version.key is None:
+            return ()
+        return self.access.authorizer.facts.readers_of(self._scope(tree), version.key)
 
     async def copied_files(
         self, tree: Target, commit: str, principals: Iterable[str], is_wanted: Callable[[str], bool]
@@ -223,9 +223,7 @@ class Hub:
         if (version := await self._last_private(tree, commit)) is None:
             raise ContentUnknown(f"no node knows {tree.repository} at {commit}")
         if version.key is not None:
-            self.access.authorizer.cluster_records.add_grants(
-                version.key, self._scope(tree), AccessRecord(grants=dict.fromkeys(principals))
-            )
+            self.access.authorizer.facts.add_readers(self._scope(tree), version.key, principals)
         return await _files_of(await self._repository_of(version), tree, is_wanted)
 
     # Access to a whole repository
@@ -277,14 +275,9 @@ class Hub:
         """Return the `Repository` for an authorized commit. Raises Unlisted if no node has its file list any more."""
         listed = version.details
         if (listing := listed.listing) is None:
-            # Peers ask the nodes that have a listing which tokens were authorized. So this node copies the grants
-            # before it gets the listing.
-            if listed.is_private and version.key is not None and not self.metadata.has_listing(listed.stored):
-                await self.access.authorizer.cluster_records.copy_grants(
-                    version.key, self._scope(listed.target), self.source.host
-                )
-            if (listing := await self.metadata.read_listing(listed.stored, is_private=listed.is_private)) is None:
-                raise Unlisted("no node has its list of files any more")
+            listing = await self.metadata.read_listing(listed.stored, is_private=listed.is_private)
+        if listing is None:
+            raise Unlisted("no node has its list of files any more")
         return Repository(self.source.url, self.access, self.metadata, self.files, listed, listing)
 
     def _scope(self, target: Target) -> Name:
@@ -298,21 +291,14 @@ class Hub:
         request: AccessRequest[Responded] = self._request(str(target), scope, authorization)
         # The client may already have waited for a listing.
         request = replace(request, parent=self._parent(target), silent_seconds=SILENT_SECONDS - LISTING_SECONDS)
-        lookup = ResponseLookup(
-            self.metadata,
-            self.access.authorizer,
-            target,
-            authorization,
-            repository=self._scope(target),
-            host=self.source.host,
-        )
+        lookup = ResponseLookup(self.metadata, target, authorization)
         responded = (await self.access.authorizer.authorize(request, lookup)).details
         if responded.stored.response.status != 200:
             raise HubDenied(responded.stored.response)
         return responded
 
     def _parent(self, target: Target) -> ParentRepository:
-        return ParentRepository(self._scope(target), self.source.host, target.is_file and not is_card(target.path))
+        return ParentRepository(self._scope(target), self.source.host, not target.is_file or is_card(target.path))
 
     def _parent_of_url(self, url: str) -> ParentRepository | None:
         """Return the repository of a URL requested through `/blobs`, or None if it is no file or page of this hub."""
@@ -334,7 +320,13 @@ class Hub:
 
 
 def open_hubs(
-    locations: Iterable[HubLocation], api: HubApi, core: Core, access: ContentAccess, labels: Labels
+    locations: Iterable[HubLocation],
+    api: HubApi,
+    core: Core,
+    access: ContentAccess,
+    labels: Labels,
+    *,
+    ttl_seconds: float,
 ) -> dict[str, Hub]:
     """Return a `Hub` for each location in `--hub`, by the hub's name."""
     documents = Documents(
@@ -344,7 +336,10 @@ def open_hubs(
         size_max=RESPONSE_SIZE_MAX,
         is_type=lambda media_type: media_type in (RESPONSE_TYPE, LISTING_TYPE),
     )
-    return {one.name: Hub(one.name, HubSource(one.url, api), core, documents, access, labels) for one in locations}
+    return {
+        one.name: Hub(one.name, HubSource(one.url, api), core, documents, access, labels, ttl_seconds=ttl_seconds)
+        for one in locations
+    }
 
 
 async def _files_of(repository: Repository, tree: Target, is_wanted: Callable[[str], bool]) -> list[HubFile]:

@@ -191,10 +191,6 @@ class MetadataCache:
         """
         return await self._resolver.last_known(self._name("listing", target.tree, is_private=is_private))
 
-    def has_listing(self, found: Resolution) -> bool:
-        """Return whether this node's cache has the file list that `found` refers to, stored as private content."""
-        return found.digest is not None and self._cache.get(self._key(found.digest, is_private=True)) is not None
-
     async def read_listing(self, found: Resolution, *, is_private: bool) -> FileListing | None:
         """Return the file list that `found` refers to, from this node or a peer. None if no node has a valid copy."""
         if found.digest is None or found.media_type != LISTING_TYPE:
@@ -217,13 +213,21 @@ class MetadataCache:
             raise kind("the hub has recently given this credential no list of files")
 
         async def ask() -> Resolution:
+            # A commit's files never change, so only the permission to read them is checked again.
+            stored = self._resolver.remembered(name)
+            listing = self._listings.get(stored.digest) if stored and stored.digest else None
             try:
-                listing = await self._source.listing(tree, credential)
+                if listing is None:
+                    listing = await self._source.listing(tree, credential)
+                else:
+                    await self._source.check_listing(tree, listing, credential)
             except Unlisted as error:
                 if isinstance(error, NotAList) and await self._was_listed(tree):
                     raise SourceLied(f"{error}, although it was one before") from error
                 self._unlisted[request_hash] = type(error)
                 raise
+            if stored is not None and self._has(stored, listing, is_private=is_private):
+                return stored
             data = listing.to_bytes()
             self._listings[Digest.of(data)] = listing
             return self._store(data, LISTING_TYPE, is_private=is_private)
@@ -234,6 +238,12 @@ class MetadataCache:
         name = self._name("listing", tree, is_private=is_private)
         request = HubRequest(self._source.url, str(tree), "listing")
         return await self._resolve(name, request, credential, ask, collapser, usable, self._ttl_seconds)
+
+    def _has(self, stored: Resolution, listing: FileListing, *, is_private: bool) -> bool:
+        """Return whether `stored` refers to `listing`, and the cache still has that document."""
+        if stored.digest is None or self._listings.get(stored.digest) is not listing:
+            return False
+        return (entry := self._cache.get(self._key(stored.digest, is_private=is_private))) is not None and entry.whole
 
     async def _was_listed(self, tree: Target) -> bool:
         """Return whether any node has received this commit's file list before.

@@ -129,6 +129,12 @@ class HubSource:
             page = replace(tree, rest=following.rest)
         raise Unlisted(f"{tree} is too long, incomplete, or has only public files")
 
+    async def check_listing(self, tree: Target, listing: FileListing, authorization: str | None) -> None:
+        """Test again whether the hub lets a credential read the files of a known list. Raises as `listing` does."""
+        if listing.sample is None:
+            raise Unlisted(f"{tree} has only public files")
+        await self._check_access(tree.file(listing.sample.path), listing.sample, authorization)
+
     async def _list(self, page: Target, authorization: str | None) -> HubResponse:
         """Return one page of a file list. Raises HubDenied for a denial, and Unlisted for other error responses."""
         received = await self._api.ask("GET", f"{self.url}/{page}", authorization, size_max=LISTING_BYTES_MAX)

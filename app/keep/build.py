@@ -13,7 +13,6 @@ from app.keep.keep_list.kept_list import KeptList
 from app.keep.keep_list.watch import ReadLabels, follow_file, follow_labels
 from app.keep.kept_copies import KeptCopies
 from app.keep.kinds import KeepContext, KeptContent, content_of
-from app.keep.public_recheck import PublicRecheck
 from app.keep.reconciler import Reconciler
 from app.keep.replica_versions import ReplicaVersions
 from app.keep.repositories import KeptRepositories, scope_of_entry
@@ -76,7 +75,6 @@ class Keeping:
         """
         settings = self._settings
         kept = self._versions.list
-        kept.kept_copies.follow_records(access_control.records.take_over)
         credentials = CredentialFile(settings.registry_auth)
         context = KeepContext(
             puller,
@@ -92,7 +90,7 @@ class Keeping:
         syncer = Syncer(context)
         interval = settings.keep_interval
         reconciler = Reconciler(
-            kept, syncer.fetch, preparing.unpacker, access_control.records, interval_seconds=interval, rng=rng
+            kept, syncer.fetch, preparing.unpacker, access_control.store, interval_seconds=interval, rng=rng
         )
         if settings.keep_file is None:
             preparing.unpacker.end_take_overs()
@@ -106,16 +104,13 @@ class Keeping:
             tasks.keep_running(kept.kept_copies.hash_regularly, name="hashing kept content")
             retention = Retention(self._versions, syncer.is_at_upstream, interval_seconds=interval, rng=rng)
             tasks.keep_running(retention.run, name="releases of kept content")
-            public_recheck = PublicRecheck(context, access_control.records, interval_seconds=interval)
-            tasks.keep_running(public_recheck.announce, name="closed kept content")
-            tasks.keep_running(public_recheck.ask_again, name="reopening kept content")
             tasks.keep_running(reconciler.run, name="kept goals")
         reporter = StatusReporter(
             reconciler,
             preparing.preparer,
             self._versions,
             self._others,
-            access_control.records,
+            access_control.store,
             consent=settings.consent,
         )
         self.routes.append(GOALS.served_by(reporter.respond))

@@ -13,11 +13,10 @@ from dataclasses import dataclass, field, replace
 from enum import StrEnum
 from functools import cached_property, lru_cache
 from hashlib import blake2b
-from typing import Annotated, Final
+from typing import Final
 
-from pydantic import PlainSerializer, TypeAdapter
+from pydantic import TypeAdapter
 
-from app.access.formats import AccessRecord
 from app.content.names import Name, Resolution
 from app.content.reference import (
     FileReference,
@@ -49,7 +48,6 @@ class AdvertisementKind(StrEnum):
     DELETED = "keeps the deleted digest"
     ACCESS = "holds the access to"
     PART = "keeps the digest"
-    CLOSED = "denies anonymous requests in"
 
     def about(self, *subject: str) -> str:
         """Return the full advertisement: this sentence, followed by what it is about.
@@ -122,8 +120,6 @@ def _short_hash(text: str) -> str:
 
 # The file `kept.json`
 
-_StoredRecord = Annotated[AccessRecord, PlainSerializer(lambda record: record.model_dump(exclude_defaults=True))]
-
 
 @dataclass(frozen=True)
 class KeptCopy:
@@ -144,7 +140,6 @@ class KeptCopy:
             upstream. The dictionary maps `Name.identity` to `Resolution.to_json()`.
         was_named: for an image, whether upstream itself has confirmed that the listed reference resolves to this
             version. A confirmation to another node that keeps the image counts too.
-        records: the access records that say who may read this copy, by `record_id`.
     """
 
     version: str
@@ -156,7 +151,6 @@ class KeptCopy:
     subject: str = ""
     names: dict[str, str] = field(default_factory=dict)
     was_named: bool = False
-    records: dict[str, _StoredRecord] = field(default_factory=dict)
 
     @cached_property
     def resolutions(self) -> dict[Name, Resolution]:

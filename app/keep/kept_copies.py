@@ -5,13 +5,10 @@ This module also protects the content of these copies from eviction, even after 
 
 import asyncio
 import logging
-import operator
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from dataclasses import replace
-from functools import reduce
 
-from app.access.formats import AccessRecord
 from app.cache import advertised
 from app.cache.advertised import KeyListener
 from app.cache.capacity import overhead_of
@@ -90,12 +87,8 @@ class KeptCopies:
         self._downloading: dict[str, Mapping[str, int]] = {}
         self._hashing = asyncio.Lock()
         self._on_names: Callable[[Mapping[Name, Resolution]], None] = lambda _names: None
-        self._on_records: Callable[[Mapping[str, AccessRecord]], None] = lambda _records: None
-        self._records: dict[str, AccessRecord] = {}
         self._goals_by_subject: dict[str, list[str]] = {}
         self._whole_keys: set[str] = set()
-        for kept_copy in stored.values():
-            self._merge_records((), kept_copy.records)
         self._index_subjects()
         self._mark_blobs()
 
@@ -112,14 +105,6 @@ class KeptCopies:
         self._on_names = on_names
         self._report_names()
 
-    def follow_records(self, on_records: Callable[[Mapping[str, AccessRecord]], None]) -> None:
-        """Register a callback for the access records of kept copies.
-
-        `on_records` is called with a copy's records when the copy is given up, and when another version replaces the
-        copy.
-        """
-        self._on_records = on_records
-
     def _report_names(self) -> None:
         names: dict[Name, Resolution] = {}
         for kept_copy in sorted(self._by_goal.values(), key=lambda one: one.seen_at):
@@ -130,22 +115,6 @@ class KeptCopies:
         self._goals_by_subject = {}
         for goal_id, kept_copy in self._by_goal.items():
             self._goals_by_subject.setdefault(kept_copy.subject, []).append(goal_id)
-
-    def _merge_records(self, removed: Collection[str], added: Mapping[str, AccessRecord]) -> None:
-        """Update the merged access records, after copies have lost the records in `removed` and gained `added`.
-
-        `removed` has only the IDs. These records are merged again from all copies, because many may share a layer.
-        """
-        for identity in removed:
-            self._records.pop(identity, None)
-            if left := [one.records[identity] for one in self._by_goal.values() if identity in one.records]:
-                self._records[identity] = reduce(operator.or_, left)
-        for identity, record in added.items():
-            self._records[identity] = self._records[identity] | record if identity in self._records else record
-
-    def record(self, identity: str) -> AccessRecord | None:
-        """Return the access record with the ID `identity`, merged from all kept copies. None if no copy has it."""
-        return self._records.get(identity)
 
     def _mark_blobs(self) -> None:
         before = self._marked
@@ -307,11 +276,6 @@ class KeptCopies:
         self._change(goal_id, replace(kept_copy, keys=keys))
         self._protect()
 
-    def set_records(self, goal_id: str, records: dict[str, AccessRecord]) -> None:
-        """Store the access records that say who may read a goal's copy, unless the copy was given up meanwhile."""
-        if (kept_copy := self._by_goal.get(goal_id)) is not None:
-            self._change(goal_id, replace(kept_copy, records=records))
-
     def update(self, goal_id: str, *, is_deleted: bool, seen_at: float = 0.0, was_named: bool = False) -> None:
         """Update the record of a goal's kept copy after a check of upstream. Do nothing if this node has no copy."""
         if (kept_copy := self._by_goal.get(goal_id)) is not None:
@@ -325,13 +289,9 @@ class KeptCopies:
         Their content stays in the cache until it is evicted like any other.
         """
         if goal_ids:
-            ended = list(filter(None, map(self._by_goal.get, goal_ids)))
-            for kept_copy in ended:
-                self._on_records(kept_copy.records)
             self._by_goal = {one: kept_copy for one, kept_copy in self._by_goal.items() if one not in goal_ids}
             self.revision += 1
             self._index_subjects()
-            self._merge_records({identity for kept_copy in ended for identity in kept_copy.records}, {})
             self._protect()
             self._report_names()
             self._mark_blobs()
@@ -370,10 +330,6 @@ class KeptCopies:
             self.revision += 1
         if old is None or old.subject != kept_copy.subject:
             self._index_subjects()
-        if old is None or old.records != kept_copy.records:
-            self._merge_records(old.records if old else (), kept_copy.records)
-        if old is not None and old.version != kept_copy.version:
-            self._on_records(old.records)
         if old is None or old.names != kept_copy.names:
             self._report_names()
         if old is None or old.keys != kept_copy.keys:

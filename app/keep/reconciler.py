@@ -8,7 +8,7 @@ from contextlib import suppress
 from dataclasses import replace
 
 from app.access.background.readiness import Servable
-from app.access.records.local import LocalRecords
+from app.access.records.store import FactStore
 from app.access.repositories import scope_of
 from app.backoff import backoff_seconds
 from app.concurrency.tasks import Tasks
@@ -52,7 +52,7 @@ class Reconciler:
         kept: computes this node's goals. The progress is published through `kept.advertisements`.
         fetch: brings the current version of a goal into the cache.
         unpacker: unpacks the images of goals with `unpack`.
-        records: has the denials that may end the clients' access to a ready goal.
+        facts: has the denials that may end the clients' access to a ready goal.
         interval_seconds: the time between two checks of a goal at upstream.
         rng: spreads the checks of all nodes over time.
     """
@@ -62,7 +62,7 @@ class Reconciler:
         kept: KeptList,
         fetch: Callable[[GoalProgress], Awaitable[None]],
         unpacker: Unpacker,
-        records: LocalRecords,
+        facts: FactStore,
         *,
         interval_seconds: float,
         rng: random.Random,
@@ -72,7 +72,7 @@ class Reconciler:
         self._fetch = fetch
         self._kept_copies = kept.kept_copies
         self._unpacker = unpacker
-        self._records = records
+        self._facts = facts
         self._interval_seconds = interval_seconds
         self._rng = rng
         self._woken = asyncio.Event()
@@ -114,7 +114,7 @@ class Reconciler:
         upstream's last response was not `Resolved`. All else changes only in an attempt, which then wakes the loop.
         """
         unresolved = [identity for identity, one in self._progress.items() if not one.is_resolved]
-        return self._kept.revision, self._records.scope_revision, self._unpacker.losses, unresolved
+        return self._kept.revision, self._facts.revision, self._unpacker.losses, unresolved
 
     async def _wait(self, seen: object) -> None:
         """Wait for the next poll. A node whose list is empty waits for an entry, once it has given up all copies."""

@@ -137,17 +137,19 @@ class ReplicaVersions:
 
     # Telling a deletion from a denial
 
-    async def is_at_upstream(self, location: BlobInRegistry | ManifestInRegistry) -> bool:
+    async def is_at_upstream(self, location: BlobInRegistry | ManifestInRegistry, *, is_public: bool = False) -> bool:
         """Return whether `location` belongs to a kept image, and a node that keeps it can get it from upstream now.
 
-        If the asked nodes report that upstream has deleted blobs or manifests, this is recorded for `is_deleted`.
+        `is_public` says that the node needs no credential. If the asked nodes report that upstream has deleted blobs or
+        manifests, this is recorded for `is_deleted`.
         """
         me = self.list.advertisements.me
         scope = scope_of(location)
         for name, request in sorted(self._requests_to_replicas(location), key=lambda one: one[0] != me)[
             :REPLICAS_ASKED_MAX
         ]:
-            response = await (self.check(request) if name == me else self._ask(name, request))
+            question = replace(request, is_public=is_public)
+            response = await (self.check(question) if name == me else self._ask(name, question))
             self._deleted.update(
                 {AdvertisementKind.DELETED.about(part, scope.identity): None for part in response.deleted}
             )
@@ -195,7 +197,7 @@ class ReplicaVersions:
         goal, image, kept_copy = found
         location = replace(image, digest=Digest.parse(kept_copy.version)).location
         try:
-            if not await self._upstream.can_log_in(location):
+            if not (question.is_public or await self._upstream.can_log_in(location)):
                 return GoalReports()
             if question.part is None:
                 await asyncio.wait_for(self._upstream.manifest_stat(location), CHECK_SECONDS)

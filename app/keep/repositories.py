@@ -2,7 +2,6 @@
 
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 
-from app.access.formats import AccessRecord
 from app.access.repositories import scope_of
 from app.access.request import KeptTag
 from app.access.rules.decision import Identity
@@ -58,10 +57,6 @@ class KeptRepositories:
         """Return a counter that grows whenever an earlier result of `scopes` or `replicas` may be outdated."""
         return self._list.revision
 
-    def is_list_complete(self) -> bool:
-        """Return whether the list was read without errors. If not, `scopes` may lack a repository that is listed."""
-        return self._list.is_complete and "list" not in self._list.faults
-
     def scopes(self) -> Mapping[Name, ManifestInRegistry | None]:
         """Return the repositories and URLs on the keep list.
 
@@ -72,7 +67,7 @@ class KeptRepositories:
     def replicas(self, scope: Name) -> Sequence[str]:
         """Return the live nodes that keep content of a listed repository, in the same order on all nodes.
 
-        These nodes also store the records of who may read the repository.
+        These nodes also replicate the facts about who may read the repository.
         """
         if scope not in self._list.scopes:
             return ()
@@ -86,10 +81,6 @@ class KeptRepositories:
             replicas & nodes(AdvertisementKind.FAILS.about(goal.id)) for goal, replicas in kept
         )
 
-    def anonymous_denied_on(self, scope: Name) -> Collection[str]:
-        """Return the other live nodes that would deny a listed file or model to anonymous clients in an outage."""
-        return self._list.anonymous_denied_on(scope) - {self._list.advertisements.me}
-
     def replica_groups(self, key: ContentKey, scope: Name) -> Sequence[Collection[str]]:
         """Return groups of live nodes that may keep the content `key` of the repository `scope`.
 
@@ -102,10 +93,6 @@ class KeptRepositories:
         naming = self._list.advertisements.nodes(AdvertisementKind.PART.about(key.text, scope.identity))
         of_entries = map(self._list.replicas, self._list.goals_in(scope))
         return [group for group in (naming, *of_entries, frozenset(replicas)) if group]
-
-    def record(self, identity: str) -> AccessRecord | None:
-        """Return the access record with the ID `identity` from this node's kept copies, or None if they have none."""
-        return self._list.kept_copies.record(identity)
 
     def keeps(self, key: ContentKey, scope: Name) -> bool:
         """Return whether the content `key` belongs to one of this node's kept copies in the repository `scope`."""
@@ -146,6 +133,6 @@ class KeptRepositories:
         """Return whether a node that keeps an image has found that upstream has deleted its blob or manifest `key`."""
         return self._versions.is_deleted(key, scope)
 
-    async def is_at_upstream(self, location: BlobInRegistry | ManifestInRegistry) -> bool:
+    async def is_at_upstream(self, location: BlobInRegistry | ManifestInRegistry, *, is_public: bool) -> bool:
         """Return whether `location` belongs to a kept image, and a node that keeps it can get it from upstream now."""
-        return await self._versions.is_at_upstream(location)
+        return await self._versions.is_at_upstream(location, is_public=is_public)

@@ -8,7 +8,9 @@ from collections import Counter
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 
-from app.access.records.local import LocalRecords
+from app.access.records.store import FactStore
+from app.access.repositories import scope_of
+from app.access.rules.facts import PUBLIC, content_id
 from app.admin.content_lists import CLUSTER_SECONDS, MISSING_NAMES_MAX
 from app.admin.node_stats import REQUESTS_PER_SECOND
 from app.api.models import GoalList
@@ -39,7 +41,7 @@ class StatusReporter:
         preparer: Preparer,
         versions: ReplicaVersions,
         others: OtherNodes,
-        records: LocalRecords,
+        facts: FactStore,
         *,
         consent: str,
     ) -> None:
@@ -51,7 +53,7 @@ class StatusReporter:
         self._advertisements = versions.list.advertisements
         self._others = others
         self._consent = consent
-        self._records = records
+        self._facts = facts
         self._asking: SingleFlight[None, dict[str, GoalReports | None]] = SingleFlight()
         self._answers: dict[str, GoalReports | None] = {}
         self._fresh_until = 0.0
@@ -173,7 +175,8 @@ class StatusReporter:
 
     def _report_prepared(self, prepared: Prepared) -> GoalReport:
         image = prepared.image
-        is_public = self._records.get(ContentKey(str(image.digest))).is_public
+        known = self._facts.of(scope_of(image.location))
+        is_public = known.allows(PUBLIC) and known.shown(content_id(ContentKey(str(image.digest))), PUBLIC) is not None
         has_name = is_shown(self._consent, is_anonymous=is_public)
         return GoalReport(
             id=id_of_goal("prepared", image, ALL_FILES),

@@ -101,7 +101,7 @@ class Syncer:
         return CopyState.SOUND
 
     async def _check_readiness(self, content: KeptContent, progress: GoalProgress) -> None:
-        """Simulate pulls to find out which clients can get the copy without upstream, and store their access records.
+        """Simulate pulls to find out which clients can get the copy without upstream.
 
         The simulation is skipped if the last one succeeded for the same copy, and its result is still valid.
         """
@@ -112,10 +112,7 @@ class Syncer:
         if isinstance(last, Servable) and last.copy == copy and not (last.may_widen or last.has_lapsed):
             progress.access = replace(last, repeat_after=last.repeat_after - 1)
             return
-        progress.access, records = await self._context.readiness.check(
-            copy, kept_copy.records, partial(content.pull, kept_copy)
-        )
-        self._kept_copies.set_records(content.goal.id, records)
+        progress.access = await self._context.readiness.check(copy, partial(content.pull, kept_copy))
 
     # Downloading
 
@@ -137,29 +134,24 @@ class Syncer:
                 job.check()
                 if not job.has_all_names:
                     raise NotCached("the hub's responses did not stay in the cache; free space, or select fewer files")
-                kept_copy = await self._as_successor(
-                    content, self._kept_copy_of(content, upstream_state, job), upstream_state
-                )
+                kept_copy = self._kept_copy_of(content, upstream_state, job)
+                await self._check_successor(content, kept_copy, upstream_state)
                 self._kept_copies.put(content.goal.id, kept_copy)
                 progress.access = None
 
-    async def _as_successor(self, content: KeptContent, new: KeptCopy, upstream_state: UpstreamState) -> KeptCopy:
-        """Return `new` with the access records that clients need to pull it without upstream.
+    async def _check_successor(self, content: KeptContent, new: KeptCopy, upstream_state: UpstreamState) -> None:
+        """Before `new` replaces a complete older version, simulate pulls of it, which collects their facts.
 
-        If `new` is about to replace a complete older version, the records are collected by simulating pulls of `new`.
-        Otherwise `new` is returned unchanged. If some of the pulls fail, the outcome depends on upstream:
-
-        - If upstream is down, raise UpstreamUnavailable, so that the old version stays kept.
-        - If upstream responds, return `new` anyway. Otherwise the node might never move to the new version.
+        If some of the pulls fail while upstream is down, raise UpstreamUnavailable, so that the old version stays kept.
+        If upstream responds, `new` is kept anyway. Otherwise the node might never move to the new version.
         """
         old = self._kept_copies.whole(content.goal.id)
         if old is None or old.version == new.version or not isinstance(upstream_state, Resolved):
-            return new
+            return
         copy = await content.as_copy(new, upstream_state)
-        access, records = await self._context.readiness.check(copy, new.records, partial(content.pull, new))
+        access = await self._context.readiness.check(copy, partial(content.pull, new))
         if (isinstance(access, Unservable) or access.may_widen) and await content.is_at_upstream() is None:
             raise UpstreamUnavailable("upstream has stopped answering before the new version was ready for all clients")
-        return replace(new, records=records)
 
     async def _parts(self, content: KeptContent, upstream_state: UpstreamState, via: Via) -> dict[str, int]:
         plan = await content.job(upstream_state.version, via)
@@ -192,7 +184,6 @@ class Syncer:
 
     def _kept_copy_of(self, content: KeptContent, upstream_state: UpstreamState, job: PullJob) -> KeptCopy:
         got = SeenVersion(job.versions[0], _seen_at(upstream_state))
-        old = content.kept_copy
         return KeptCopy(
             got.version,
             got.seen_at,
@@ -202,7 +193,6 @@ class Syncer:
             subject=content.goal.subject,
             names=stored_names(job.names | content.own_names(got)),
             was_named=_was_named(upstream_state),
-            records=old.records if old is not None and old.version == got.version else {},
         )
 
 

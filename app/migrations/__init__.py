@@ -13,7 +13,7 @@ be half-written. There are three formats:
 A node calls `migrate` before it reads anything else. The migration follows five rules:
 
 1. A cache of a newer format is refused, and nothing in it changes.
-2. Chunks are neither moved nor rewritten, and `meta.json` is not read. So the time does not depend on the cached bytes.
+2. Chunks are neither moved nor rewritten. So the time does not depend on the cached bytes.
 3. Each step recognizes its own input, replaces one document at a time, and leaves all other documents alone. So all
    steps can be repeated: after a crash, and after a rollback, when the folder has documents of both formats.
 4. A disk that refuses writes stops no node. The node gets the migrated documents in memory, and the next start tries
@@ -26,7 +26,7 @@ step expects, however the rest of peerd changes.
 Rolling back to 0.8.0
 ---------------------
 
-0.8.0 reads format 3 without loss, which limits what that format may change:
+0.8.0 reads format 3, and loses only who may read what. That limits what the format may change:
 
 - 0.8.0 deletes an entry whose `meta.json` has an unknown field, and ignores a resolution that has one.
 - It takes a `kept.json` that it cannot parse for empty, and then evicts the kept copies.
@@ -36,8 +36,8 @@ The modules
 -----------
 
     the run       `start` checks the number and runs the steps; `documents` reads and replaces files for them
-    the steps     `first_format`, `file_headers`, `kept_copies`, `age_marks` and `url_labels`
-    at requests   `former_keys` finds what cannot be renamed at the start
+    the steps     `first_format`, `file_headers`, `kept_copies`, `access_facts`, `age_marks` and `url_labels`
+    at requests   `former_keys` finds what cannot be renamed at the start, and `unscoped_facts` the scopes of some facts
 """
 
 from app.migrations.start import FORMAT, migrate, refuse_newer_format

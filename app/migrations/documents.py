@@ -2,7 +2,8 @@
 
 import json
 import os
-from collections.abc import Iterator
+import zlib
+from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any
@@ -62,6 +63,18 @@ class Documents:
                     os.utime(path, ns=(before.st_atime_ns, before.st_mtime_ns))
                     return
             self.replace(path, document)
+
+    def create_lines(self, folder: Path, lines: Iterable[str]) -> None:
+        """Create a file in `folder` that is named for its lines. If that fails, `unsaved` has them under `folder`."""
+        data = self.unsaved[folder] = "".join(f"{line}\n" for line in sorted(lines))
+        path = folder / f"{zlib.crc32(data.encode()):08x}.log"
+        with self.attempt():
+            folder.mkdir(exist_ok=True)
+            with path.open("w") as file:
+                file.write(data)
+                file.flush()
+                os.fsync(file.fileno())  # The caller deletes the sources of these lines next.
+            del self.unsaved[folder]
 
     def delete(self, path: Path) -> None:
         """Delete a document."""

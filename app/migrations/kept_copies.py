@@ -77,7 +77,8 @@ def _own_grants(layout: Layout, documents: Documents, image: ImageReference, par
     """
     scope = Name.of_scope(f"{image.registry.lower().removesuffix(':443')}/{image.repository}").identity[:32]
     identities = (hashlib.sha256(digest.encode()).hexdigest() for digest in parts)
-    grants = {identity: documents.read(layout.access_record(identity)).get("grants", {}) for identity in identities}
+    paths = {identity: layout.kept.parent / f"consent/{identity[:2]}/{identity}.json" for identity in identities}
+    grants = {identity: documents.read(path).get("grants", {}) for identity, path in paths.items()}
     private = {identity: granted for identity, granted in grants.items() if "public" not in granted}
     if not any(0 < len(granted) < _GRANTS_MAX and f"copied in {scope}" not in granted for granted in private.values()):
         return {}

@@ -5,7 +5,7 @@ from pathlib import Path
 
 from app.cache.layout import Layout
 from app.cache.ownership import CacheRefused, owned
-from app.migrations import age_marks, file_headers, first_format, kept_copies, url_labels
+from app.migrations import access_facts, age_marks, file_headers, first_format, kept_copies, url_labels
 from app.migrations.documents import Documents
 from app.migrations.kept_copies import ReadGoals
 
@@ -49,7 +49,7 @@ def migrate(layout: Layout, read_goals: ReadGoals) -> dict[Path, str]:
             file_headers.join_in_names(layout, documents)
             file_headers.join_in_kept_copies(layout, documents)
             kept_copies.complete(layout, documents, read_goals)
-            age_marks.delete(layout, documents)
+            access_facts.convert(layout, documents, read_goals)
             url_labels.shorten(layout, documents)
             if documents.obstacle is None:
                 documents.create_empty(finished)

@@ -9,6 +9,8 @@ from functools import partial
 from starlette.routing import Route
 
 from app.access.build import AccessControl
+from app.access.records.peers import NoPeers
+from app.access.records.peers import Peers as AccessPeers
 from app.concurrency.tasks import Tasks
 from app.concurrency.threads import Threads
 from app.containerd.store import ContainerdStore, SharedBlobs
@@ -16,8 +18,7 @@ from app.download.bandwidth_limit import BandwidthLimit, BandwidthLimits, OwnSch
 from app.download.standalone_selector import StandaloneSelector
 from app.hub.hub import Hub
 from app.observability.metrics import Metrics
-from app.peer_rpc.access_lists import ReplicaClient, replica_routes
-from app.peer_rpc.access_reports import PeerReportClient, access_report_route
+from app.peer_rpc.access_facts import FactsClient, access_routes
 from app.peer_rpc.cluster_bandwidth import SharedSchedule, schedule_route
 from app.peer_rpc.nodes import OtherNodes
 from app.peer_rpc.replaced_files import replaced_route, tell_replaced
@@ -58,7 +59,7 @@ class Cluster:
         rng: random.Random,
     ) -> None:
         self.others = OtherNodes(gossip, client)
-        self.replicas = ReplicaClient(self.others)
+        self.access_peers: AccessPeers = NoPeers()
         self.peer_delay = client.delays.timeout
         self._gossip = gossip
         self._settings = settings
@@ -77,7 +78,6 @@ class Cluster:
             )
 
         if gossip is None:
-            self.peer_reports = None
             self.sources = Sources(upstream, StandaloneSelector([shared], upstream), [store], limits(self._schedule))
             return
         peers = Peers(gossip, client, self._ranking, self._bitfields, metrics=metrics, received=download.charge)
@@ -94,7 +94,7 @@ class Cluster:
             upstream_rate_max=min(rate or math.inf for rate in rates),
         )
         self._collapser = PeerCollapser(swarm.live_members, client, self._ranking)
-        self.peer_reports = PeerReportClient(peers, swarm.live_members, client)
+        self.access_peers = FactsClient(peers, swarm.live_members, client, self.others, self._collapser)
         self.sources = Sources(
             upstream,
             swarm,
@@ -149,8 +149,7 @@ class Cluster:
                     core.blob_finder, core.manifests, hubs.values(), access_control.own_access, self._collapser
                 ).routes,
                 replaced_route(core.reader.replaced),
-                access_report_route(access_control.records),
-                *replica_routes(access_control.replication),
+                *access_routes(access_control.facts),
                 schedule_route(self._schedule),
                 *more,
             ],

@@ -26,7 +26,7 @@ from app.swarm.policy import chunk_hash
 from app.swarm.routes import route
 from peerd_gossip import Member
 
-INSTRUCTION_SIZE_MAX = 1 << 20
+LARGE_SIZE_MAX = 1 << 20
 
 Asked = TypeVar("Asked", bound=Document)
 Answered = TypeVar("Answered", bound=Document)
@@ -45,6 +45,7 @@ class Call(Generic[Asked, Answered]):
     request: type[Asked]
     response: type[Answered]
     is_instruction: bool = False
+    size_max: int = protocol.DOCUMENT_SIZE_MAX
 
     async def send(self, client: PeerClient, member: Member, request: Asked, seconds: float = 0.0) -> Answered:
         """Send `request` to `member`, and return its response. Raises SourceError if the call fails.
@@ -76,7 +77,7 @@ class Call(Generic[Asked, Answered]):
                 return b"{}" if self.response is Document else None
             return response.to_json()
 
-        size_max = INSTRUCTION_SIZE_MAX if self.is_instruction else protocol.DOCUMENT_SIZE_MAX
+        size_max = LARGE_SIZE_MAX if self.is_instruction else self.size_max
         return route(self.method, self.path.partition("?")[0], respond, size_max)
 
 
@@ -90,7 +91,7 @@ PULLS = Call("POST", "/pulls", documents.PullsRequest, documents.NodePulls)
 IMAGE_BLOBS = Call("POST", "/image-blobs", documents.ImageDigest, documents.BlobIds)
 DOWNLOADS = Call("POST", "/downloads", documents.BlobIds, documents.BlobDownloads)
 GOALS = Call("POST", "/goals", documents.GoalQuestion, documents.GoalReports)
-ACCESS = Call("POST", "/access", documents.AccessLines, documents.AccessLines)
+FACTS = Call("POST", "/facts", documents.FactsMessage, documents.FactsMessage, size_max=LARGE_SIZE_MAX)
 PAGE = Call("POST", "/page", documents.KeptScope, documents.PageFound)
 PULLING = Call("POST", "/pulling", documents.PulledImage, Document)
 PULLED = Call("POST", "/pulled", documents.PulledImage, Document)
@@ -101,5 +102,5 @@ SCHEDULE_KEY = chunk_hash("cluster-upstream-limit", 0)
 """The key from which rendezvous hashing picks the one node that schedules `--cluster-upstream-limit`. The other nodes
 send their SCHEDULE calls to that node."""
 
-# These calls are no `Call`, because their responses have other formats: see `request_collapsing` and `access_reports`.
-RESOLVE_PATH, MANIFEST_PATH, PUBLIC_PATH, CONSENT_PATH = "/resolve", "/manifest", "/public", "/consent"
+# These calls are no `Call`, because their responses have other formats: see `request_collapsing`.
+RESOLVE_PATH, MANIFEST_PATH, PUBLIC_PATH = "/resolution", "/manifest", "/public-facts"

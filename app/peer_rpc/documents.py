@@ -7,10 +7,12 @@ import json
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Annotated, Literal, NamedTuple, Self
+from urllib.parse import urlsplit
 
 from pydantic import Field, PlainSerializer, PlainValidator, StrictBool
 
 from app.access.background.readiness import ClientGroup
+from app.access.rules.facts import THIS_NODE, Fact, on_own_clock, without_future
 from app.api.models import Finding, Item, Pull
 from app.content.byte_range import chunk_count
 from app.content.digest import Digest
@@ -384,16 +386,32 @@ class GoalReport:
 
 
 @dataclass(frozen=True, slots=True)
-class AccessLines(Document):
-    """A node's *access list* for a repository or URL on the keep list: whom upstream has authorized and denied.
+class FactsMessage(Document):
+    """Facts about who may read what in one repository or URL. It is both the request and the response.
 
-    `lines` has the list in the text format of `app.access.formats`. `sent_at` is in milliseconds since the epoch, on
-    the same clock as the dates in the list.
+    With `key`, it asks about some content (`app.access.records.peers.Question`), and the response is a report. Without,
+    both nodes send the facts about the scope's principals.
+
+    `sent_at` is in milliseconds since the epoch, on the same clock as the dates of the facts.
     """
 
-    scope: str
+    scope: Annotated[str, Field(pattern=r"^[0-9a-f]{64}$")]
     sent_at: Annotated[Count, Field(lt=10**14)]
-    lines: list[str]
+    facts: tuple[Fact, ...] = ()
+    key: str | None = None
+    host: str = ""
+    is_for_outage: bool = False
+    is_kept: bool = False
+    has_copy: bool = False
+    is_vouched: bool = False
+
+    def facts_at(self, now: int) -> list[Fact]:
+        """Return the facts with dates on the receiver's clock, which shows `now`."""
+        return [
+            without_future(one, now)
+            for one in on_own_clock(self.facts, self.sent_at - now)
+            if one.principal != THIS_NODE
+        ]
 
 
 @dataclass(frozen=True, slots=True)
@@ -425,10 +443,12 @@ class GoalQuestion(Document):
         checks: if True, the node instead checks whether upstream still has the image that is kept for `goal`.
         part: with `checks`, the digest of a blob or manifest to check. It must belong to an image that the node keeps
             in the same repository.
+        is_public: with `checks`, whether the image was public, so that the node can tell even without a credential.
     """
 
     goal: str | None = None
     checks: bool = False
+    is_public: bool = False
     part: str | None = None
 
 
@@ -508,6 +528,11 @@ class NameQuestion(protocol.Document):
     hub: str = ""
     target: str | None = None
     wants: Literal["commit", "response", "listing"] | None = None
+
+    @property
+    def host(self) -> str:
+        """The upstream that the peer must reach."""
+        return self.registry or urlsplit(self.file_url or self.hub).netloc
 
     def location(self) -> Named | Requested:
         """Return the location that the request is about.

@@ -1,16 +1,17 @@
 """Lets a few nodes ask upstream on behalf of all: for manifests, and to resolve tags, URLs and requests to hubs.
 
-Otherwise a thousand nodes that start at the same time would ask the registry a thousand times for the same tag, and
-registries limit requests. This module has both the asking and the responding side.
+Otherwise a thousand nodes that start at the same time would download the same manifest a thousand times, and
+registries limit that. This module has both the asking and the responding side.
 
 A manifest is verified by its digest, so one node can fetch it for all: its owner, which rendezvous hashing of the
 digest picks (`app.swarm.policy.owners`). Likewise, one node asks whether content with a digest is public. Trusting that
 node adds no risk: it could wrongly call content public, but it could also read and leak that content itself.
 
-The resolution of a tag cannot be verified, and a node may be behind a login page, an outdated mirror or a wrong
-`--registry`. Therefore the two nodes that rendezvous hashing ranks highest for a name each ask their own upstream, and
-the other nodes accept a result on which two nodes agree. Without such a result, a node asks its own upstream. So one
-misconfigured node cannot give the others a wrong resolution.
+Tags, URLs and branches are resolved in this way only with `--trust-peer-tags`. A resolution cannot be verified, and a
+node may be behind a login page, an outdated mirror or a wrong `--registry`. Therefore the two nodes that rendezvous
+hashing ranks highest for a name each ask their own upstream, and the other nodes accept a result on which two nodes
+agree. Without such a result, a node asks its own upstream. So one misconfigured node cannot give the others a wrong
+resolution.
 
 A large zone is divided into cells of about 16 to 32 nodes. In such a zone, a node asks the two highest-ranked nodes of
 its cell, and each of those two asks higher-ranked nodes outside the cell in the same way. A whole cell then depends on
@@ -28,30 +29,34 @@ import json
 import logging
 import math
 import time
-from collections.abc import Callable, Collection, Coroutine, Iterable
+from collections.abc import Callable, Collection, Coroutine, Iterable, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any, TypeVar
 
-from cachetools import FIFOCache, TTLCache
+from cachetools import FIFOCache, LRUCache, TTLCache
 from starlette.requests import Request
 from starlette.responses import Response
 
 from app.access.checks.content_access import ContentAccess
+from app.access.records.store import now_ms
+from app.access.repositories import scope_of
+from app.access.rules.facts import Fact
 from app.concurrency.single_flight import mark_retrieved
-from app.content.location import BlobInRegistry, FileAtUrl, HubRequest, ManifestInRegistry, Requested
+from app.content.digest import Digest
+from app.content.location import BlobInRegistry, FileAtUrl, HubRequest, Login, ManifestInRegistry, Requested
 from app.content.names import Name, Resolution
 from app.content.source import Named, NoCollapser
-from app.errors import BadRequest, ContentUnknown, PeerdError, SourceError, SourceUnavailable
+from app.errors import BadRequest, ContentUnknown, PeerdError, SourceError, SourceUnavailable, UpstreamDown
 from app.hub.hub import Hub
 from app.peer_rpc import calls
-from app.peer_rpc.documents import NameQuestion, location_fields
+from app.peer_rpc.documents import FactsMessage, NameQuestion, location_fields
 from app.resolver.blobs import BlobFinder
 from app.resolver.manifests import Manifests, by_digest
 from app.swarm.client import Declined, PeerClient, PeerUnreachable, asking
 from app.swarm.policy import LiveMembers, Ranking, ReplyKind, chunk_hash
 from app.swarm.routes import Handler, route
-from app.upstream.lookup_progress import note_waiting_peer
+from app.upstream.lookup_progress import LookupProgress, follow, note_waiting_peer
 from peerd_gossip import Member
 
 log = logging.getLogger(__name__)
@@ -93,6 +98,12 @@ UNREACHABLE_MAX = 2
 
 Each attempt can take a second, so further attempts would keep the client waiting too long.
 """
+
+DECLINE_SECONDS = 0.05
+"""How long a node lets a peer wait for a host that was unreachable at the last attempt. The node still makes the new
+attempt, to notice when the host is back."""
+
+HOSTS_MAX = 1024
 
 ENCLOSED_MAX, ENCLOSED_BYTES_MAX = 16, 32 << 10
 
@@ -174,15 +185,18 @@ class PeerCollapser:
         media_type, newline, data = (document or b"").partition(b"\n")
         return (data, media_type.decode("latin-1")) if newline else None
 
-    async def public_size(self, location: Requested) -> int | None:
-        """Return the size in bytes if a peer finds that upstream serves the content anonymously; otherwise None."""
+    async def public_facts(self, location: Requested) -> Sequence[Fact] | None:
+        """Return what a peer has found out with an anonymous request for a digest; None if it does not say."""
         if self.client.delays.is_overloaded():
             return None
         digest = location.reference if isinstance(location, ManifestInRegistry) else location.digest
         document = await self._ask(
             str(digest), calls.PUBLIC_PATH, location_fields(location), without=self.ranking.failing()
         )
-        return int(document) if document and document.isdigit() and len(document) < 20 else None
+        try:
+            return FactsMessage.from_json(document or b"").facts_at(now_ms())
+        except ValueError:
+            return None
 
     async def _ask(
         self, what: str, path: str, question: dict[str, str], *, without: Collection[str] = ()
@@ -260,10 +274,11 @@ class CollapsingRoutes:
         self._manifests = manifests
         self._hubs = {hub.source.url: hub for hub in hubs}
         self._further = further
+        unreachable: LRUCache[str, None] = LRUCache(HOSTS_MAX)
         self.routes = [
-            route("POST", calls.RESOLVE_PATH, _answering(self._resolve)),
-            route("POST", calls.MANIFEST_PATH, _answering(self._manifest)),
-            route("POST", calls.PUBLIC_PATH, _answering(self._public)),
+            route("POST", calls.RESOLVE_PATH, _answering(self._resolve, unreachable)),
+            route("POST", calls.MANIFEST_PATH, _answering(self._manifest, unreachable)),
+            route("POST", calls.PUBLIC_PATH, _answering(self._public, unreachable)),
         ]
 
     async def _resolve(self, question: NameQuestion) -> bytes:
@@ -273,7 +288,7 @@ class CollapsingRoutes:
             case FileAtUrl():
                 found = await self._blob_finder.resolve(location, collapser)
             case ManifestInRegistry():
-                found = await self._manifests.resolve(location, collapser)
+                found = await self._manifests.resolve(replace(location, login=Login(is_new=True)), collapser)
                 if question.hops > 0 and found.digest and found.size and found.size <= ENCLOSED_BYTES_MAX:
                     # The resolution is useful alone: the asking node may still have a manifest that this node has
                     # evicted.
@@ -302,26 +317,44 @@ class CollapsingRoutes:
 
     async def _public(self, question: NameQuestion) -> bytes:
         location = question.location()
-        if isinstance(location, HubRequest):
-            raise BadRequest("a request to a hub has no digest")
-        size = await self._access.public_size(location, self._collapser(question))
-        return b"" if size is None else b"%d" % size
+        is_part = isinstance(location, ManifestInRegistry) and isinstance(location.reference, Digest)
+        if not isinstance(location, BlobInRegistry | ManifestInRegistry) or not (
+            is_part or isinstance(location, BlobInRegistry)
+        ):
+            raise BadRequest("not a digest in a registry")
+        facts = await self._access.public_facts(location, alone=question.hops <= 0)
+        return FactsMessage(scope_of(location).identity, now_ms(), tuple(facts)).to_json()
 
     def _collapser(self, question: NameQuestion) -> PeerCollapser | NoCollapser:
         return self._further if question.hops > 0 else NoCollapser()
 
 
-def _answering(answer: Callable[[NameQuestion], Coroutine[Any, Any, bytes]]) -> Handler:
+def _answering(
+    answer: Callable[[NameQuestion], Coroutine[Any, Any, bytes]], unreachable: LRUCache[str, None]
+) -> Handler:
     in_flight: dict[bytes, asyncio.Task[bytes]] = {}
+
+    async def watched(question: NameQuestion) -> bytes:
+        follow(progress := LookupProgress(time.monotonic))
+        try:
+            return await answer(question)
+        except UpstreamDown:
+            unreachable[question.host] = None
+            raise
+        finally:
+            if progress.responded_at > -math.inf:
+                unreachable.pop(question.host, None)
 
     async def handler(_request: Request, text: bytes) -> Response:
         question = NameQuestion.model_validate_json(text)
         work = in_flight.get(text)
         if work is None:
-            work = in_flight[text] = asyncio.get_running_loop().create_task(answer(question), name="answer a node")
+            work = in_flight[text] = asyncio.get_running_loop().create_task(watched(question), name="answer a node")
             work.add_done_callback(mark_retrieved)
             work.add_done_callback(lambda _: in_flight.pop(text))
-        await asyncio.wait({work}, timeout=ASK_AGAIN_SECONDS)
+        await asyncio.wait({work}, timeout=DECLINE_SECONDS if question.host in unreachable else ASK_AGAIN_SECONDS)
+        if not work.done() and question.host in unreachable:
+            return Response(f"this node cannot reach {question.host}", 404)
         if not work.done():  # The work continues, and the peer's next request gets its result.
             return Response(status_code=202)
         try:

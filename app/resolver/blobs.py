@@ -262,7 +262,7 @@ class BlobFinder:
             reuse=reuse,
             is_trial=is_trial,
             asks_alone=location.not_before is not None or self._versions.is_uncacheable(location),
-            is_anonymous=location.credential is None and not location.is_signed,
+            shows_deletion=location.credential is None and not location.is_signed,
         )
 
     async def fresh(self, location: FileAtUrl, reuse: Reuse) -> Resolution | None:

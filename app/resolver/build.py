@@ -56,8 +56,8 @@ class Core:
         self.resolver = Resolver(
             NameTable(cache),
             sources.metadata_sources,
-            ttl_seconds=settings.tag_ttl,
-            credential_ttl_seconds=settings.consent_ttl,
+            ttl_seconds=settings.name_seconds,
+            credential_ttl_seconds=settings.verdict_seconds,
             trusts_nodes=settings.trust_peer_tags,
             listener=names,
         )
@@ -94,7 +94,14 @@ class Core:
             on_end=random_reads.end,
         )
         self.reader = Reader(cache, downloader, verifier, prefetcher, random_reads, replaced)
-        self.manifests = Manifests(self.reader, self.resolver, sources, pull_through=settings.pull_through)
+        self.manifests = Manifests(
+            self.reader,
+            self.resolver,
+            sources,
+            pull_through=settings.pull_through,
+            tag_seconds=settings.tag_ttl or 0.0,
+            shares_imports=settings.air_gapped,
+        )
         self._new_blob_finder = partial(
             BlobFinder,
             self.reader,

@@ -14,15 +14,17 @@ import logging
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from functools import partial
+from typing import Protocol
 
 from cachetools import LRUCache
 
 from app.cache.entry import Entry
 from app.concurrency.single_flight import SingleFlight
 from app.content.digest import Digest
+from app.content.freshness import Reuse
 from app.content.image_walk import ImageWalk
 from app.content.key import ContentKey
-from app.content.location import ManifestInRegistry
+from app.content.location import Login, ManifestInRegistry
 from app.content.manifest_document import (
     DOCUMENT_SIZE_MAX,
     MANIFEST_TYPES,
@@ -61,10 +63,46 @@ class FoundManifest:
     seen_at: float = 0.0
 
 
-class Manifests:
-    """Finds, verifies and stores manifests and image indexes."""
+class Origins(Protocol):
+    """Knows whether the cluster's copy of a manifest may be served for a registry, which can claim any digest."""
 
-    def __init__(self, reader: Reader, resolver: Resolver, sources: Sources, *, pull_through: bool) -> None:
+    async def vouches(self, location: ManifestInRegistry, digest: Digest) -> bool:  # noqa: ARG002
+        """Return whether the copy has come from the registry, or is public. If not, the registry must send it."""
+        return True
+
+    def note_sent(self, location: ManifestInRegistry, digest: Digest) -> None:  # noqa: ARG002
+        """Record that the registry has sent the manifest."""
+        return
+
+    def needs_login(self, location: ManifestInRegistry) -> bool:  # noqa: ARG002
+        """Return whether the repository is known to deny anonymous requests, so that no peer can fetch from it."""
+        return False
+
+
+class _AnyOrigin(Origins):
+    """Lets each copy be served for each registry."""
+
+
+class Manifests:
+    """Finds, verifies and stores manifests and image indexes.
+
+    A tag's resolution is reused for `tag_seconds`. `shares_imports` says that a tag may resolve to an image that was
+    imported into some node's containerd. `app.access` sets `origins`.
+    """
+
+    def __init__(
+        self,
+        reader: Reader,
+        resolver: Resolver,
+        sources: Sources,
+        *,
+        pull_through: bool,
+        tag_seconds: float = 0.0,
+        shares_imports: bool = False,
+    ) -> None:
+        self.origins: Origins = _AnyOrigin()
+        self._tag_seconds = tag_seconds
+        self._shares_imports = shares_imports
         self._sources = sources
         # By repository, because a manifest can claim a wrong size for a blob that other repositories have too.
         self.blob_sizes: LRUCache[tuple[str, str, Digest], int] = LRUCache(SIZES_MAX)
@@ -75,29 +113,32 @@ class Manifests:
         self.pull_through = pull_through
         self._asking: SingleFlight[tuple[object, ...], FoundManifest] = SingleFlight()
 
-    async def resolve(self, location: ManifestInRegistry, collapser: RequestCollapser | None = None) -> Resolution:
-        """Return the current resolution of a tag.
+    async def resolve(
+        self,
+        location: ManifestInRegistry,
+        collapser: RequestCollapser | None = None,
+        *,
+        as_node: bool = False,
+        shows_deletion: bool = False,
+    ) -> Resolution:
+        """Return the current resolution of a tag. Raises the same errors as `find`.
 
-        An anonymous request is normally forwarded to a few peers, which ask upstream on behalf of all nodes. When this
-        node is one of those peers, it passes its own forwarder as `collapser`. Raises the same errors as `find`.
+        With `--tag-ttl` and `--trust-peer-tags`, an anonymous request is forwarded to a few peers, which ask upstream
+        on behalf of all nodes. When this node is one of those peers, it passes its own forwarder as `collapser`.
+
+        `as_node` lets the request use the node credential. `shows_deletion` says that no client could get more, so that
+        a 404 means that the tag is gone.
         """
         if not self.pull_through:
             raise ContentUnknown(
                 "only upstream can resolve a tag, and this node does not fetch from registries (--no-pull-through)"
             )
         name = _name(location)
-        credential = location.authorization
-        # A pod shares no resolution with the node's anonymous requests, which may have used the node credential.
-        if location.requester is Requester.POD:
-            credential = location.requester.cache_key(credential)
-            collapser = NoCollapser()
-        elif credential is not None:
-            if (public := await self._resolver.fresh(name)) is not None:
-                return public
-            collapser = NoCollapser()
+        credential = location.requester.cache_key(location.authorization, as_node)
+        is_shared = location.requester is Requester.NODE and location.authorization is None and not as_node
 
         async def ask_upstream() -> Resolution:
-            stat = await self._sources.upstream.manifest_stat(location)
+            stat = await self._sources.upstream.manifest_stat(location, client_only=not as_node)
             found = await self.find(by_digest(location, stat.digest), reported=stat)
             return Resolution(len(found.data), digest=found.digest, media_type=found.media_type)
 
@@ -106,9 +147,12 @@ class Manifests:
             name,
             location,
             ask_upstream,
-            collapser=collapser or self._sources.collapser,
-            credential=credential,
+            collapser=collapser or self._sources.collapser if is_shared else NoCollapser(),
+            credential=None if is_shared else credential,
             usable=partial(self._is_usable, location, may_ask=True),
+            reuse=Reuse(self._tag_seconds),
+            asks_alone=not self._tag_seconds,  # A request that is in progress may have begun before the tag has moved.
+            shows_deletion=shows_deletion and location.requester is Requester.NODE,
         )
         if before is not None and not before.agrees_with(current) and await self._is_whole(location, before, ()):
             # Remember the complete former version, because the client may never pull the new version.
@@ -125,7 +169,22 @@ class Manifests:
         if not self.pull_through:
             return None
         usable = partial(self._is_usable, location, may_ask=False)
-        return await self._resolver.last_known(_name(location), usable, is_here=is_here)
+        name = _name(location)
+        found: list[Resolution] = []
+        for one in (name, *self._in_containerd(name)):
+            # The registry's word outranks a name in containerd. But in an air gap, imports take the registry's place.
+            if (self._shares_imports or not found) and (
+                known := await self._resolver.last_known(one, usable, is_here=is_here)
+            ):
+                found.append(known)
+        return max(found, key=lambda one: one.seen_at, default=None)
+
+    def _in_containerd(self, tag: Name) -> list[Name]:
+        return [Name.of_pulled(tag), *([Name.of_imported(tag)] if self._shares_imports else [])]
+
+    async def is_imported(self, location: ManifestInRegistry) -> bool:
+        """Return whether some node has imported an image with this tag, which is not shared."""
+        return not self._shares_imports and bool(await self._resolver.known(Name.of_imported(_name(location))))
 
     async def last_whole(self, location: ManifestInRegistry, is_here: Usable) -> Resolution | None:
         """Return the version of a tag to serve in an outage, preferring one whose image is complete.
@@ -133,7 +192,7 @@ class Manifests:
         An image is complete if `is_here` returns True for it, or if the nodes have all its manifests and blobs. The
         result is the first of these that exists:
 
-        1. The newest known version whose image is complete.
+        1. The newest known version whose image is complete. Versions that the registry has named come first.
         2. A version that the keep list pins as `tag@digest`, preferably a complete one. It comes second because it may
            be old.
         3. The result of `last_known`, which may be None.
@@ -141,10 +200,16 @@ class Manifests:
         name = _name(location)
         seen = []
         if (last := await self.last_known(location, is_here)) is not None:
-            seen = [last, *await self._resolver.known(name, Name.of_pulled(name), Name.of_former(name), thorough=True)]
+            given = await self._resolver.known(name, Name.of_former(name), thorough=True)
+            seen = [*given, *await self._resolver.known(*self._in_containerd(name), thorough=True)]
+            seen = (
+                _newest_first([last, *seen])
+                if self._shares_imports or not given
+                else [*_newest_first([last, *given]), *seen]
+            )
         pinned = await self._resolver.known(Name.of_kept(Name.of_deleted(name)), thorough=True)
         versions: dict[Digest | None, Resolution] = {}
-        for one in (*sorted(seen, key=lambda one: one.seen_at, reverse=True), *pinned):
+        for one in (*seen, *pinned):
             versions.setdefault(one.digest, one)
         for one in versions.values() if len(versions) > 1 else ():
             if await is_here(one) or await self._is_whole(location, one, self._sources.metadata_sources):
@@ -161,7 +226,7 @@ class Manifests:
                 digest = Digest.parse(str(location.reference))
                 entry = await (
                     self._documents.cached_or_fetched(digest, tag.registry)
-                    if others
+                    if others and await self.origins.vouches(tag, digest)
                     else self._documents.cached(digest)
                 )
                 if entry is None or (found := self._read(location, digest, entry)) is None:
@@ -181,13 +246,15 @@ class Manifests:
     async def last_seen(self, location: ManifestInRegistry) -> Resolution | None:
         """Return a resolution of the tag, even if upstream has deleted the tag; None if no node has a manifest for it.
 
-        Upstream is not asked. Versions that nodes store for the operator's keep list are preferred to other versions,
-        and then newer versions to older ones. Unlike `last_known`, this does not store the result.
+        Upstream is not asked. Versions that nodes store for the operator's keep list come first, then those that the
+        registry has named, and then those in containerd, imports included. Unlike `last_known`, this stores nothing.
         """
-        names = _name(location), Name.of_deleted(_name(location))
-        for found in (*await self._resolver.known(*map(Name.of_kept, names)), *await self._resolver.known(*names)):
-            if await self._is_usable(location, found, may_ask=False):
-                return found
+        name = _name(location)
+        given = name, Name.of_deleted(name)
+        for names in (map(Name.of_kept, given), given, (Name.of_pulled(name), Name.of_imported(name))):
+            for found in await self._resolver.known(*names):
+                if await self._is_usable(location, found, may_ask=False):
+                    return found
         return None
 
     async def _is_usable(self, location: ManifestInRegistry, resolution: Resolution, *, may_ask: bool) -> bool:
@@ -195,6 +262,8 @@ class Manifests:
         if (digest := resolution.digest) is None:
             return False
         if not may_ask:
+            if not await self.origins.vouches(location, digest):
+                return False
             entry = await self._documents.cached_or_fetched(digest, location.registry)
             return entry is not None and self._read(location, digest, entry) is not None
         try:
@@ -234,21 +303,24 @@ class Manifests:
             raise
 
     async def _find(self, location: ManifestInRegistry, digest: Digest, collapser: RequestCollapser) -> FoundManifest:
-        entry = await self._documents.cached(digest)
+        is_vouched = await self.origins.vouches(location, digest)
+        entry = await self._documents.cached(digest) if is_vouched else None
         if entry is not None and (found := self._read(location, digest, entry)) is not None:
             return found
         # `collapser` is part of the key. Otherwise, if two nodes asked each other for the same manifest, each would
         # wait for the other.
         access = (location, location.authorization, collapser)
-        return await self._asking.ask(access, lambda: self._obtain(location, digest, collapser))
+        return await self._asking.ask(access, lambda: self._obtain(location, digest, collapser, is_vouched=is_vouched))
 
-    async def _obtain(self, location: ManifestInRegistry, digest: Digest, collapser: RequestCollapser) -> FoundManifest:
-        entry = await self._documents.fetched(digest, location.registry)
+    async def _obtain(
+        self, location: ManifestInRegistry, digest: Digest, collapser: RequestCollapser, *, is_vouched: bool
+    ) -> FoundManifest:
+        entry = await self._documents.fetched(digest, location.registry) if is_vouched else None
         if entry is not None and (found := self._read(location, digest, entry)) is not None:
             return found
         if location.peers_only or not self.pull_through:
             raise at_no_node(digest, pull_through=self.pull_through)
-        collapsed = await collapser.manifest(location)
+        collapsed = None if self.origins.needs_login(location) else await collapser.manifest(location)
         if collapsed is not None:
             try:
                 found = self._save(location, digest, *collapsed)
@@ -302,7 +374,12 @@ class Manifests:
             raise DigestMismatch(f"{location.registry} sent {got} for the manifest {digest}")
         media_type = manifest_type(data, media_type, digest)
         entry = self._documents.save(digest, data, media_type, location.registry)
+        self.origins.note_sent(location, digest)
         return self._found(location, digest, data, media_type, entry)
+
+
+def _newest_first(versions: Sequence[Resolution]) -> list[Resolution]:
+    return sorted(versions, key=lambda one: one.seen_at, reverse=True)
 
 
 def _name(location: ManifestInRegistry) -> Name:
@@ -311,4 +388,4 @@ def _name(location: ManifestInRegistry) -> Name:
 
 def by_digest(location: ManifestInRegistry, digest: Digest) -> ManifestInRegistry:
     """Return the location of the manifest with `digest`, to which the tag in `location` was resolved."""
-    return replace(location, reference=digest, tag=str(location.reference))
+    return replace(location, reference=digest, tag=str(location.reference), login=Login())

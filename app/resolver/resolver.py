@@ -97,7 +97,7 @@ class Resolver:
     Args:
         table: stores the last resolution of each name.
         metadata_sources: containerd and other nodes, which have resolutions of their own.
-        ttl_seconds: how long a resolution is reused (`--tag-ttl`).
+        ttl_seconds: how long a resolution is reused, unless a caller says otherwise.
         credential_ttl_seconds: a resolution for a request with a credential is reused for at most this long, even if
             `ttl_seconds` is longer (`--consent-ttl`).
         trusts_nodes: whether `resolve` asks other nodes before upstream (`--trust-peer-tags`).
@@ -143,7 +143,7 @@ class Resolver:
         reuse: Reuse | None = None,
         is_trial: bool = False,
         asks_alone: bool = False,
-        is_anonymous: bool = False,
+        shows_deletion: bool | None = None,
     ) -> Resolution:
         """Return a fresh resolution of `name` for this credential, from memory, other nodes or upstream.
 
@@ -159,14 +159,12 @@ class Resolver:
             is_trial: whether the result must not be stored as the last known resolution of `name`.
             asks_alone: whether this call asks upstream itself, instead of asking other nodes or sharing a request that
                 is in progress.
-            is_anonymous: True if `credential` only separates cache entries, and upstream gets no secret. An example is
-                an anonymous request from a pod.
+            shows_deletion: whether a 404 means that the name is gone for all clients. Upstream may hide a name from
+                some credentials, so by default it does only without `credential`.
         """
         reuse = self._limited(reuse, credential)
         since = self.clock() - reuse.ttl_seconds
-        # Only a 404 for an anonymous request counts as a deletion, because upstream may hide a name from some
-        # credentials.
-        speaks_for_all = not is_trial and (credential is None or is_anonymous)
+        speaks_for_all = not is_trial and (credential is None if shows_deletion is None else shows_deletion)
         own = self._latest.setdefault((name, credential), _Latest())
         stored = self._latest.setdefault(name, _Latest())
 

@@ -91,6 +91,9 @@ async def get_manifest(
         _credential(authorization, registry),
         requester=node.access.requester,
         can_log_in=can_log_in_here(request),
+        has_pull_token=PullToken.of(authorization) is not None,
+        # Other clients than containerd begin a pull with a GET, like the one for a manifest in an index.
+        begins_pull=request.method == "HEAD" or not clients.is_containerd(request.scope["headers"]),
     )
     staleness = _staleness(cache_control, air_gapped=node.settings.air_gapped)
     try:
@@ -116,9 +119,6 @@ async def get_manifest(
         )
     if not conditions.if_none_match_holds(if_none_match, f'"{found.digest}"'):
         return Response(status_code=304, headers=headers)
-    # Not for a tag, because the fast path could serve it beyond `--tag-ttl`.
-    if request.method == "GET" and isinstance(location.reference, Digest):
-        node.fast_path.remember_manifest(request, found, headers)
     headers |= {"Content-Type": found.media_type, "Content-Length": str(len(found.data))}
     if request.method == "HEAD":
         return Response(headers=headers)
@@ -167,6 +167,7 @@ async def get_blob(
         _credential(authorization, registry),
         requester=node.access.requester,
         can_log_in=can_log_in_here(request),
+        has_pull_token=PullToken.of(authorization) is not None,
     )
     with _part_of_pull(request, location) as pull_request:
         async with _mirror_timeout(request, partial(node.access.activity, location)):
@@ -296,7 +297,7 @@ def _list_failed(request: Request, location: ListInRegistry | ManifestInRegistry
 
 
 def _staleness(cache_control: str | None, *, air_gapped: bool) -> Staleness:
-    """Return under which conditions the client accepts a stale tag (a cached tag that is older than `--tag-ttl`).
+    """Return under which conditions the client accepts a stale tag, which the registry has not just resolved.
 
     The client says so with `max-stale` (RFC 9111, section 5.2.1.2). peerd's `hosts.toml` makes containerd send
     `max-stale=0` before it has asked the registry, and `max-stale` afterwards. The second entry of `_default` has

@@ -44,6 +44,12 @@ from app.settings.values import (
     format_size,
 )
 
+NAME_SECONDS: Final = 5.0
+"""How long upstream's response about a URL or a model is reused by default."""
+
+VERDICT_SECONDS: Final = 30.0
+"""How long upstream's verdict on a client is fresh by default."""
+
 SERF_PORT: Final = 7946  # default port of `serf agent -bind`
 
 
@@ -264,15 +270,16 @@ class UpstreamOptions(Options):
         "hf=https://huggingface.co",
         "Model hubs, each served at /NAME; replaces the default. Clients set HF_ENDPOINT=http://127.0.0.1:5000/NAME.",
     )
-    tag_ttl: Seconds = _option(
-        "30s",
-        "How long peerd caches a tag's digest. A moved tag is noticed after at most this time.",
+    tag_ttl: Seconds | None = _option(
+        None,
+        "How long peerd reuses what a tag, URL or branch has resolved to. Clients can get an outdated version for this time.",
+        shown="each pull asks; 5s for URLs and branches",
         ge=0,
     )
     trust_peer_tags: bool = _option(
-        True,
-        "Resolve a tag, URL or branch through peers if two of them agree. If off, peerd asks upstream itself, "
-        "and relies on peers only while upstream does not respond.",
+        False,
+        "Resolve a URL or branch through peers if two of them agree, and also a tag if --tag-ttl is set. This saves "
+        "requests, but two misconfigured nodes can then give the others a wrong version.",
     )
     registry_auth: ExistingFile | None = _option(
         None,
@@ -307,8 +314,8 @@ class UpstreamOptions(Options):
     )
     air_gapped: bool = _option(
         False,
-        "If peerd cannot reach a registry, resolve tags to the last digest that it saw. If off, containerd first tries "
-        "the registry itself, which takes 30 s if its packets are dropped.",
+        "If peerd cannot reach a registry, resolve tags to the last digest that it saw, or to an image that any node has "
+        "imported. If off, containerd first tries the registry itself, which takes 30 s if its packets are dropped.",
     )
     consent: Annotated[Literal["auto", "cluster", "upstream"], _AnyCase] = _option(
         "auto",
@@ -316,9 +323,11 @@ class UpstreamOptions(Options):
         "--registry-auth. cluster: any client that knows the digest is authorized. upstream: like auto, but without "
         "--registry-auth, and each node checks public content too.",
     )
-    consent_ttl: Seconds = _option(
-        "5m",
-        "How long a successful access check is cached; a revoked credential keeps working for this time.",
+    consent_ttl: Seconds | None = _option(
+        None,
+        "How long a successful access check is reused, even for a new pull by digest. A revoked credential keeps working "
+        "for this time.",
+        shown="each pull asks; 30s outside pulls, 5s for models",
         ge=0,
     )
     mirror_timeout: Seconds = _option(
@@ -440,6 +449,21 @@ class Settings(
         if self.tls_ca and self.tls_cert and self.tls_key:
             return TlsFiles(self.tls_ca, self.tls_cert, self.tls_key)
         return None
+
+    @property
+    def name_seconds(self) -> float:
+        """How long the version of a URL or the commit of a branch is reused."""
+        return NAME_SECONDS if self.tag_ttl is None else self.tag_ttl
+
+    @property
+    def verdict_seconds(self) -> float:
+        """How long a verdict is fresh for requests that begin no pull."""
+        return VERDICT_SECONDS if self.consent_ttl is None else self.consent_ttl
+
+    @property
+    def model_seconds(self) -> float:
+        """How long the permission to read a model is reused."""
+        return NAME_SECONDS if self.consent_ttl is None else self.consent_ttl
 
     @property
     def alone(self) -> bool:

@@ -18,7 +18,7 @@ from app import docker_hub
 from app.concurrency.reloading import Reloading
 from app.content.digest import Digest
 from app.content.json_text import parsed
-from app.content.location import BlobInRegistry, ListInRegistry, ManifestInRegistry
+from app.content.location import BlobInRegistry, ListInRegistry, Login, ManifestInRegistry
 from app.content.manifest_document import (
     ACCEPT,
     DOCUMENT_SIZE_MAX,
@@ -33,6 +33,7 @@ from app.content.requester import Requester
 from app.content.source import ManifestStat
 from app.errors import (
     ContentUnknown,
+    LoginWanted,
     NodeNotLoggedIn,
     PeerdError,
     SourceLied,
@@ -48,7 +49,7 @@ from app.settings.registry_hosts import RegistryHost, RegistryHosts
 from app.upstream.api_root import ApiLikelihood, ApiRoots, api_roots
 from app.upstream.auth.challenge import challenges
 from app.upstream.auth.providers import Provided, Providers
-from app.upstream.auth.token import LogIns, LoginScope, Tokens, is_own_secret
+from app.upstream.auth.token import LogIns, LoginScope, LoginState, Tokens, is_own_secret
 from app.upstream.config import RegistryNames, is_host_of, normal_registry, normal_repository
 from app.upstream.firewalls import is_blocked
 from app.upstream.messages import Hop, Send, UpstreamResponse, blocked_text, failure, failure_text, sending
@@ -126,8 +127,7 @@ class Registries:
     def is_trusted(self, registry: str) -> bool:
         """Return whether an option lists the registry, or it is Docker Hub.
 
-        Any other registry may be controlled by the client that names it, and could lie about the digests of its
-        content.
+        Any other registry may be controlled by the client that names it.
         """
         name = normal_registry(registry)
         return name in self._names.listed or name == docker_hub.NAME
@@ -193,18 +193,12 @@ class Registries:
             secrets += [value for _, value in url.headers]
         return list(filter(None, secrets))
 
-    async def login_age_seconds(self, location: _InRegistry) -> float:
-        """Return the age of the remembered login that a request for `location` would reuse.
-
-        Returns 0 if the client's credential is not a pull token (see `PullToken`), or if no login is remembered. Raises
-        the errors of `urls`.
-        """
-        if PullToken.of(location.authorization) is None:
-            return 0.0
-        repository = normal_repository(location.registry, location.repository)
-        urls = await self.urls(location)
-        scopes = (LoginScope(location.registry, url, repository, location.authorization) for url in urls)
-        return max(map(self._tokens.age_seconds, scopes), default=0.0)
+    async def login_state(self, location: _InRegistry, *, client_only: bool) -> LoginState:
+        """Return the state of the logins that a request for `location` would use. Raises the errors of `urls`."""
+        client_only = client_only or location.requester is Requester.POD
+        scopes = [self._scope(location, url, client_only=client_only)[0] for url in await self.urls(location)]
+        states = list(map(self._tokens.state, scopes))
+        return LoginState(max((one.age_seconds for one in states), default=0.0), any(one.has_failed for one in states))
 
     async def renew_login(self, location: _InRegistry) -> None:
         """Run the credential providers for `location` if their passwords are missing or expired, and wait for them.
@@ -230,19 +224,18 @@ class Registries:
     async def manifest_stat(self, location: ManifestInRegistry, *, client_only: bool = False) -> ManifestStat:
         """Return the digest, media type and size of the current manifest at `location`.
 
-        This method sends HEAD, and then GET if the response to HEAD does not describe a manifest. HEAD is skipped for
-        an untrusted registry, which could claim the digest of a manifest that it does not have. With `client_only`, the
-        node credential is not used.
+        This method sends HEAD, and then GET if the response to HEAD does not describe a manifest. With `client_only`,
+        the node credential is not used.
         """
-        if self.is_trusted(location.registry):
-            response = await self._ask_for_document("HEAD", location, client_only=client_only)
-            # A registry without HEAD responds with 405 or 400. The proxies of Harbor and Nexus respond with 404 until
-            # the first GET.
-            if response.status == 200 and (stat := _stat_of_headers(response.headers)) is not None:
-                return stat
-            # The request has had its retries, and containerd gives up too.
-            if response.status >= 500 and response.status != 501:
-                raise failure(response, str(location))
+        response = await self._ask_for_document("HEAD", location, client_only=client_only)
+        # A registry without HEAD responds with 405 or 400. The proxies of Harbor and Nexus respond with 404 until the
+        # first GET.
+        if response.status == 200 and (stat := _stat_of_headers(response.headers)) is not None:
+            return stat
+        # The request has had its retries, and containerd gives up too.
+        if response.status >= 500 and response.status != 501:
+            raise failure(response, str(location))
+        location = replace(location, login=replace(location.login, is_new=False))
         body, media_type = await self.manifest(location, client_only=client_only)
         algorithm = location.reference.algorithm if isinstance(location.reference, Digest) else "sha256"
         return ManifestStat(Digest.of(body, algorithm), media_type, len(body), body)
@@ -311,6 +304,8 @@ class Registries:
         """
         client_only = client_only or location.requester is Requester.POD
         outcome = await self._search(location, send, budget, client_only=client_only, is_head=is_head)
+        if isinstance(outcome, LoginWanted):
+            raise outcome
         if location.requester is Requester.NODE and self.is_trusted(location.registry):
             for follower in self._followers:
                 follower(location.registry, outcome if isinstance(outcome, PeerdError) else outcome[1].status)
@@ -422,7 +417,10 @@ class Registries:
 
         ask_host = partial(self._ask_host, host, send=watched, budget=budget, client_only=client_only)
         try:
-            return await ask_host(replace(location, authorization=None))
+            bare = replace(location, authorization=None)
+            if PullToken.of(location.authorization):  # The mirror may show other images to an anonymous token.
+                bare = _with_login(bare, replace(_login_of(location), stops_at_challenge=True))
+            return await ask_host(bare)
         except UpstreamDenied as denial:
             if location.authorization is None or _has_failed(denial, (), host):
                 raise
@@ -440,8 +438,7 @@ class Registries:
             # a manifest.
             headers = FIRST_BYTE if isinstance(location, BlobInRegistry) else _ACCEPT_MANIFESTS
             send_probe = sending(self._client.peek, headers)
-            # The wrong root may deny a valid credential, so do not report such a denial to the caller.
-            probed = replace(location, on_denial=None) if isinstance(location, ManifestInRegistry) else location
+            probed = _with_login(location, Login())
 
             async def probe(root: str) -> ApiLikelihood:
                 try:
@@ -477,18 +474,12 @@ class Registries:
         is then raised as NodeNotLoggedIn, and any other response has `lacked_login` set, because the same request may
         succeed once the password has arrived.
         """
-        repository = normal_repository(location.registry, location.repository)
-        url = replace(url, headers=()) if client_only else url
-        if PullToken.of(location.authorization) and not _takes_pull_secrets(location.registry, url):
-            location = replace(location, authorization=None)
-        provided = Provided() if client_only else self._providers.cached(_image_names(location, url))
-        scope = LoginScope(
-            location.registry, url, repository, location.authorization, client_only, provided.credentials
-        )
+        scope, provided = self._scope(location, url, client_only=client_only)
+        location, url = replace(location, authorization=scope.client_credential), scope.url
         has_login = provided.are_current or bool(url.headers) or await self._tokens.has_entry(scope)
         try:
             hop, response = await self._ask_in_turn(location, scope, send, budget)
-        except UpstreamBlocked:
+        except (UpstreamBlocked, LoginWanted):
             raise
         except UpstreamDenied as denial:
             # A registry may deny lists to all clients.
@@ -498,6 +489,19 @@ class Registries:
                 raise
             raise NodeNotLoggedIn.after(denial) from denial
         return hop, response if has_login else replace(response, lacked_login=True)
+
+    def _scope(self, location: _InRegistry, url: UpstreamUrl, *, client_only: bool) -> tuple[LoginScope, Provided]:
+        """Return how to log in at the host of `url`, and what the credential providers have for it."""
+        repository = normal_repository(location.registry, location.repository)
+        url = replace(url, headers=()) if client_only else url
+        credential, login = location.authorization, _login_of(location)
+        if not _takes_pull_secrets(location.registry, url):
+            credential = None if PullToken.of(credential) else credential
+            login = replace(login, stops_at_challenge=False)
+        provided = Provided() if client_only else self._providers.cached(_image_names(location, url))
+        return LoginScope(
+            location.registry, url, repository, credential, client_only, provided.credentials, login
+        ), provided
 
     async def _ask_in_turn(
         self, location: _InRegistry, scope: LoginScope, send: Send, budget: RetryBudget
@@ -512,15 +516,14 @@ class Registries:
         # Remember a 401 for the whole repository, because containerd's first request for each layer has no credential.
         # Lists are exempt, because a registry may deny lists to clients that may pull.
         if location.authorization is None and not isinstance(location, ListInRegistry):
-            key = self._tokens.key(scope), scope.url.target.rsplit("/", 2)[0]
-            return await self._retries.breakers.unless_failed(key, UpstreamDenied, ask_as_client)
+            key = self._tokens.key(scope), scope.url.target.rsplit("/", 2)[0], scope.login.stops_at_challenge
+            breakers = self._retries.breakers
+            return await breakers.unless_failed(key, UpstreamDenied, ask_as_client, asks_anew=scope.login.is_new)
         try:
             return await ask_as_client()
         except UpstreamDenied as denial:
             if location.authorization is None or scope.client_only or isinstance(denial, UpstreamBlocked):
                 raise
-            if isinstance(location, ManifestInRegistry) and location.on_denial is not None:
-                await location.on_denial()
             as_node = replace(scope, client_credential=None)
             try:
                 if self._tokens.has_credentials or scope.provided:
@@ -542,6 +545,7 @@ class Registries:
         """
         hop = Hop(scope.url, self._tokens.first_authorization(scope))
         log_in = LogIns(self._tokens, self._guard, budget, first=scope.url.origin, scope=scope)
+        send = self._tokens.watching(scope, send)
         try:
             hop, response = await ask(hop, send, guard=self._guard, budget=budget, log_in=log_in, by_registry=True)
         except UpstreamDenied as error:
@@ -593,6 +597,14 @@ class Registries:
         # The headers in `hosts.toml` may be credentials. Send them only with `--registry-auth`, by which the operator
         # has agreed that all clients may use the node's credentials.
         return replace(url, headers=host.headers) if self._tokens.has_credentials else url
+
+
+def _login_of(location: _InRegistry) -> Login:
+    return Login() if isinstance(location, ListInRegistry) else location.login
+
+
+def _with_login(location: _InRegistry, login: Login) -> _InRegistry:
+    return location if isinstance(location, ListInRegistry) else replace(location, login=login)
 
 
 def _image_names(location: _InRegistry, url: UpstreamUrl) -> tuple[str, str]:

@@ -147,13 +147,17 @@ class CircuitBreakers:
         if before is None or str(before.error) != str(error):
             log.warning("%s", error)
 
-    async def unless_failed(self, key: Hashable, kind: type[PeerdError], ask: Callable[[], Awaitable[Found]]) -> Found:
+    async def unless_failed(
+        self, key: Hashable, kind: type[PeerdError], ask: Callable[[], Awaitable[Found]], *, asks_anew: bool = False
+    ) -> Found:
         """Return the result of `ask`, unless a call with the same `key` has just failed.
 
         An error of type `kind` is remembered for a short time, and raised again without calling `ask`. As an exception,
         UpstreamDenied is remembered only for status 401. `key` must include the credential, because another credential
-        may have more permissions.
+        may have more permissions. `asks_anew` forgets the remembered error first.
         """
+        if asks_anew:
+            self._failures.pop(key, None)
         if (known := self._failures.get(key)) is not None:
             raise repeated(*known, now=self._clock())
         try:

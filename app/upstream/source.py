@@ -101,7 +101,7 @@ class UpstreamSource:
         self.is_trusted = self._registry.is_trusted
         self.check_requester = self._registry.check_requester
         self.node_secret = self._registry.node_secret
-        self.login_age_seconds = self._registry.login_age_seconds
+        self.login_state = self._registry.login_state
         self.can_log_in = self._registry.can_log_in
         self.renew_login = self._registry.renew_login
         self.has_provider = self._registry.has_provider
@@ -225,7 +225,7 @@ class UpstreamSource:
 
         With `client_only`, the node credential is not used, and a remembered 404 is ignored.
         """
-        if client_only or location.asks_anew:
+        if client_only or location.login.is_new:
             return await self._registry.manifest_stat(location, client_only=client_only)
         key = ("HEAD", request_hash(location))
         return await self._breakers.unless_failed(key, ContentUnknown, lambda: self._registry.manifest_stat(location))

@@ -20,7 +20,7 @@ OPTION = "--patient"
 SECONDS = 20.0
 
 _WAITS_FOR_PEERS = (
-    "app.peer_rpc.access_reports:RESPONSE_SECONDS",
+    "app.peer_rpc.access_facts:RESPONSE_SECONDS",
     "app.access.records.replication:DENIAL_SECONDS",
     "app.keep.replica_versions:ASK_AND_CHECK_SECONDS",
     "app.keep.replica_versions:ASK_SECONDS",

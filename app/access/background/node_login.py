@@ -10,13 +10,14 @@ from dataclasses import replace
 
 from app.access.background.readiness import ACCEPTED_BEFORE, ClientGroup, ClientRole
 from app.access.checks.requests import Requests, in_repository
+from app.access.outages import NoUsableResponse
+from app.access.records.store import now_ms
 from app.access.repositories import scope_of
-from app.access.request import AccessRequest, ContentVersion
+from app.access.request import AccessRequest
 from app.access.rules.decision import ANONYMOUS
+from app.access.rules.facts import PUBLIC
 from app.content.location import ManifestInRegistry
-from app.content.source import ManifestStat
 from app.errors import PeerdError
-from app.response_date import ResponseDate
 
 LIST_SECONDS = 1.0
 """How long `follow_passwords` waits before its first pass, so that the node has time to read the keep list."""
@@ -38,7 +39,7 @@ class NodeLogin:
         self._policy = requests.policy
         self._context = requests.context
         self._authorizer = requests.context.authorizer
-        self._cluster_records = requests.context.authorizer.cluster_records
+        self._facts = requests.context.authorizer.facts
         self._pulls: asyncio.Queue[ManifestInRegistry] = asyncio.Queue(PULLS_MAX)
 
     async def renew(self, image: ManifestInRegistry) -> None:
@@ -50,17 +51,17 @@ class NodeLogin:
 
         This also records the node's current password. `is_missing` says that upstream has just responded with 404 for
         the image. A 404 instead of a 401 suggests that the login works, so it may end a denial of the node credential
-        (`ClusterRecords.record_login`).
+        (`ClusterFacts.record_login`).
         """
         scope = scope_of(image)
         # Do not repeat an anonymous request that was denied, because registries count the 401s of each address.
-        anybody = ClientRole(ClientGroup.EVERYBODY, may_ask=not self._cluster_records.record(scope).is_refused)
+        anybody = ClientRole(ClientGroup.EVERYBODY, may_ask=not self._facts.of(scope).denies(PUBLIC))
         if (own := await self._as_node(image)) is None:
             return [anybody, ACCEPTED_BEFORE]
-        await self._cluster_records.note_password(own, own.client)
+        await self._facts.note_password(own, own.client)
         if is_missing:
-            await self._cluster_records.replication.join(scope)
-            await self._cluster_records.record_login(own, own.client, ResponseDate.now())
+            await self._facts.replication.exchange_with_holders(scope, as_holder=True)
+            await self._facts.record_login(own, own.client, now_ms())
         return [anybody, ClientRole(ClientGroup.NODES, as_node=own), ACCEPTED_BEFORE]
 
     async def note_accepted(self, image: ManifestInRegistry) -> None:
@@ -68,9 +69,8 @@ class NodeLogin:
 
         The denial is ended by repeating the access check with that credential.
         """
-        request, manifest = self._requests.manifest(image)
-        if self._cluster_records.is_node_denied(manifest.key, request.scope) and (own := await self._as_node(image)):
-            await self._authorizer.checks.ask_again(request, manifest, own.client)
+        if (own := await self._as_node(image)) is not None and await self._is_denied(own):
+            await self._ask(image, own)
 
     async def may_keep(self, image: ManifestInRegistry, *, is_missing: bool) -> bool:
         """Return whether this node has a credential for an image, or the records show that it needs none.
@@ -85,9 +85,7 @@ class NodeLogin:
             return True
         if not is_missing and (not self._policy.guards_digests or await self._context.node_identity(image)):
             return True
-        request, manifest = self._requests.manifest(image)
-        version: ContentVersion[ManifestStat | None] = ContentVersion(manifest.key, None)
-        if await self._authorizer.fallbacks.was_granted(request, ANONYMOUS, version):
+        if await self._authorizer.fallbacks.was_granted(self._requests.manifest(image)[0], ANONYMOUS):
             return True
         await self._context.upstream.note_login_needed(image)
         return False
@@ -103,7 +101,7 @@ class NodeLogin:
             for image in list(filter(None, self._authorizer.kept.scopes().values())):
                 with suppress(PeerdError):
                     if (own := await self._as_node(image)) is not None:
-                        await self._cluster_records.note_password(own, own.client)
+                        await self._facts.note_password(own, own.client)
             await asyncio.sleep(interval_seconds)
 
     def note_pull(self, image: ManifestInRegistry) -> None:
@@ -126,26 +124,30 @@ class NodeLogin:
 
     async def _log_in_after_pull(self, image: ManifestInRegistry) -> None:
         upstream = self._context.upstream
-        request, manifest = self._requests.manifest(image)
-        if not await upstream.has_provider(image) or self._authorizer.checks.remembered(request, ANONYMOUS):
+        known = self._facts.of(scope_of(image))
+        if not (known.is_private and await upstream.has_provider(image)) or (own := await self._as_node(image)) is None:
             return
-        if (own := await self._as_node(image)) is None:
-            return
-        if self._cluster_records.is_node_denied(manifest.key, request.scope):
+        if await self._is_denied(own):
             if not await upstream.awaits_provider(image):
                 return  # The pull's first request has just tried the current password.
-        elif await self._has_access(own):
+        elif known.is_member((await self._facts.principals(own, own.client)).presented):
             return
         await upstream.renew_login(image)
         if await upstream.can_log_in(image):
-            await self._authorizer.checks.ask_again(request, manifest, own.client)
+            await self._ask(image, own)
         else:
             await upstream.note_login_needed(image)
 
-    async def _has_access(self, own: AccessRequest[None]) -> bool:
-        """Return whether this node has recorded a grant for its credential in the request's repository."""
-        principals = await self._cluster_records.client_of(own, own.client)
-        return principals is not None and self._cluster_records.record(own.scope).grants_to(principals.presented)
+    async def _is_denied(self, own: AccessRequest[None]) -> bool:
+        return any(map(self._facts.of(own.scope).denies, (await self._facts.principals(own, own.client)).current))
+
+    async def _ask(self, image: ManifestInRegistry, own: AccessRequest[None]) -> None:
+        """Ask the registry for an image with the node credential, and only record the result."""
+        request, lookup = self._requests.manifest(image)
+        with suppress(PeerdError, NoUsableResponse):
+            await self._authorizer.ask(
+                replace(request, client=own.client, identities=[own.client], begins_pull=True), lookup
+            )
 
     async def _as_node(self, image: ManifestInRegistry) -> AccessRequest[None] | None:
         """Return an access request with the node credential, or None if there is none for this registry."""

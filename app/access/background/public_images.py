@@ -8,15 +8,16 @@ that containerd had from another image.
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 
-from app.access.records.local import LocalRecords
+from app.access.background.skipped_layers import SkippedParts
+from app.access.checks.requests import Requests
+from app.access.records.peers import Question
+from app.access.rules.decision import is_refusal
+from app.access.rules.facts import IMPORTER, PUBLIC, content_id
 from app.containerd.store.inventory import SharedImage
-from app.content.key import ContentKey
-from app.content.location import ManifestInRegistry
-from app.content.names import Name
-from app.errors import PeerdError, UpstreamBlocked, UpstreamUnavailable
+from app.content.location import BlobInRegistry, ManifestInRegistry
+from app.errors import PeerdError
 
 log = logging.getLogger(__name__)
 
@@ -26,27 +27,13 @@ change."""
 
 
 class PublicImages:
-    """Checks containerd's images in the background, one image at a time.
+    """Checks containerd's images in the background, one image at a time."""
 
-    Args:
-        records: this node's access records.
-        images: returns the images that containerd has in each repository.
-        learn: finds out and records whether a manifest is public (`ContentAccess.learn`).
-        confirm: checks that the blobs and manifests of a public image are in its repository
-            (`SkippedParts.confirm_public`).
-    """
-
-    def __init__(
-        self,
-        records: LocalRecords,
-        images: Callable[[], Mapping[Name, Sequence[SharedImage]]],
-        learn: Callable[[ManifestInRegistry], Awaitable[None]],
-        confirm: Callable[[SharedImage], Awaitable[None]],
-    ) -> None:
-        self._records = records
-        self._images = images
-        self._learn = learn
-        self._confirm = confirm
+    def __init__(self, requests: Requests, skipped: SkippedParts) -> None:
+        self._requests = requests
+        self._authorizer = requests.context.authorizer
+        self._facts = requests.context.authorizer.facts
+        self._skipped = skipped
         self._changed = asyncio.Event()
         self._answered: set[ManifestInRegistry] = set()
 
@@ -69,34 +56,40 @@ class PublicImages:
         Imported images, images that were already checked, and repositories that are known to be private are skipped. If
         a registry is unavailable, its remaining images wait for the next check.
         """
-        images_by_scope = [(scope, image) for scope, images in self._images().items() for image in images]
+        images_by_scope = [(scope, image) for scope, images in self._facts.local.images().items() for image in images]
         self._answered &= {image.location for _, image in images_by_scope}
         silent: set[str] = set()
         for scope, image in images_by_scope:
             location = image.location
             if location in self._answered or location.registry in silent:
                 continue
-            if image.is_imported or self._records.get(scope).is_private:
+            if image.is_imported or self._facts.of(scope).denies(PUBLIC):
                 continue
             try:
-                await self._check_image(image, scope)
+                await self._check_image(image)
             except PeerdError as error:
                 log.debug("%s is not known to be public: %s", location, error)
-                if isinstance(error, UpstreamUnavailable | UpstreamBlocked):
-                    silent.add(location.registry)
-                    continue
-            self._answered.add(location)
+                silent.add(location.registry)
+            else:
+                self._answered.add(location)
 
-    async def _check_image(self, image: SharedImage, scope: Name) -> None:
-        """Find out whether an image is public. Raises PeerdError if a request to the registry fails.
+    async def _check_image(self, image: SharedImage) -> None:
+        """Find out whether an image is public, with all its parts. Raises PeerdError without a usable response."""
+        if await self._is_public(image.location):
+            for part in self._skipped.unconfirmed(image, image.location):
+                await self._is_public(part)
 
-        For a public image, also check that its blobs and manifests really are in the repository.
-        """
-        records = {digest: self._records.get(ContentKey.of_digest(digest)) for digest in image.blobs}
-        if all(record.anonymous_in(scope) for record in records.values()):
-            return
-        # An image that is marked as unrestricted is the copy of an imported image.
-        if not records[image.root].is_marked_unrestricted_in(scope):
-            await self._learn(image.location)
-        if not self._records.get(scope).is_private:
-            await self._confirm(image)
+    async def _is_public(self, part: BlobInRegistry | ManifestInRegistry) -> bool:
+        request, lookup = self._requests.part(part)
+        content = content_id(lookup.key)
+        if self._facts.of(request.scope).shown(content, IMPORTER):  # This is the copy of an imported image.
+            return False
+        if not self._authorizer.is_confirmed(request):
+            await self._facts.learn_from_peer(Question(request.scope, lookup.key, part.host))
+        try:
+            if not self._authorizer.is_confirmed(request):
+                await self._authorizer.ask_if_public(request, lookup)
+        except PeerdError as error:
+            if not is_refusal(error):
+                raise
+        return self._facts.of(request.scope).shown(content, PUBLIC) is not None

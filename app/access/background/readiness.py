@@ -14,10 +14,9 @@ from typing import Final, Protocol
 
 from app.access.background.dry_run import ANY_ACCEPTED, DryRun
 from app.access.checks.content_access import ContentAccess
-from app.access.formats import AccessRecord, node_in
-from app.access.records.cluster import ClusterRecords
-from app.access.request import AccessRequest, Kept
-from app.access.rules.decision import Denied, Verdict
+from app.access.records.cluster import ClusterFacts
+from app.access.request import AccessRequest
+from app.access.rules.decision import Decision, Denied
 from app.access.rules.policy import AccessPolicy
 from app.content.names import Name, Resolution
 from app.content.requester import Requester
@@ -128,14 +127,14 @@ class Servable:
         copy: the input of the check.
         repeat_after: after how many of the replica's periodic checks to repeat the dry run, because more clients may be
             able to get the copy by then. Infinity if no such change is expected.
-        decisions: functions that repeat the dry run's decisions with the latest denials (`DryRun.decisions`).
+        decisions: functions that repeat the dry run's decisions with the latest facts.
     """
 
     client_group: ClientGroup
     remark: str | None = None
     copy: CheckedCopy | None = field(default=None, compare=False)
     repeat_after: float = field(default=math.inf, compare=False)
-    decisions: Sequence[Callable[[], Verdict]] = field(default=(), compare=False)
+    decisions: Sequence[Callable[[], Decision]] = field(default=(), compare=False)
 
     @property
     def may_widen(self) -> bool:
@@ -164,14 +163,11 @@ class Unservable:
 class DryRunClients(Protocol):
     """Builds the simulated clients of a readiness check, each with its own authorizer."""
 
-    def offline(self, role: ClientRole, dry_run: DryRun, names: Mapping[Name, Resolution]) -> DryRunClient:
-        """Return a client that simulates a pull during an outage.
-
-        The client's node knows only the tags and URLs in `names`, and only the access records in `dry_run`.
-        """
+    def offline(self, role: ClientRole, copy: CheckedCopy) -> tuple[DryRunClient, DryRun]:
+        """Return a client that simulates a pull of a copy in an outage, and the object that decides its requests."""
 
     def online(self, role: ClientRole) -> DryRunClient:
-        """Return a client of this node that asks upstream, even if its credential has a cached authorization."""
+        """Return a client of this node that asks upstream."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -182,21 +178,13 @@ class ReadinessCheck:
     """
 
     policy: AccessPolicy
-    cluster_records: ClusterRecords
-    kept: Kept
+    facts: ClusterFacts
     clients: DryRunClients
 
-    async def check(
-        self, copy: CheckedCopy, records: Mapping[str, AccessRecord], pull: DryRunPull
-    ) -> tuple[Servable | Unservable, dict[str, AccessRecord]]:
-        """Find the widest client group that can get a copy without upstream.
-
-        `records` are the access records that are stored with the copy. Return the result, and the updated records that
-        the copy must store for that result to hold.
-        """
-        await self.cluster_records.replication.join(copy.scope)
-        dry_run = DryRun(self.cluster_records, self.kept, records, is_online=copy.is_online)
-        return await _CheckAttempt(self, copy, pull, dry_run).widest_client_group(), dry_run.records
+    async def check(self, copy: CheckedCopy, pull: DryRunPull) -> Servable | Unservable:
+        """Find the widest client group that can get a copy without upstream."""
+        await self.facts.replication.exchange_with_holders(copy.scope, as_holder=True)
+        return await _CheckAttempt(self, copy, pull).widest_client_group()
 
 
 @dataclass(slots=True)
@@ -209,72 +197,63 @@ class _CheckAttempt:
     readiness: ReadinessCheck
     copy: CheckedCopy
     pull: DryRunPull
-    dry_run: DryRun
     repeat_after: float = math.inf
 
     async def widest_client_group(self) -> Servable | Unservable:
-        error = None
+        denial, error = None, None
         for role in self.copy.roles:
-            if (error := await self._failure(role)) is None:
-                return await self._servable_for(role)
-            if role.as_node is not None:
-                if self.dry_run.denial is Denied.CREDENTIAL:
-                    return Unservable("upstream has refused this node's credential")
-                self.repeat_after = (
-                    1  # Try again soon, because a node that has this credential's grant may be restarting.
-                )
-        match self.dry_run.denial:
-            case None:
-                return Unservable(str(error), is_incomplete=True)
-            case Denied.UNKNOWN:
-                return Unservable(
-                    "no node has seen upstream give all of it to anybody, or to a credential that still counts"
-                )
-            case Denied.ANONYMOUS if nodes := self.readiness.kept.anonymous_denied_on(self.copy.scope):
-                return Unservable(f"{Denied.ANONYMOUS}, as the node {min(nodes)} has recorded")
-            case denial:
-                return Unservable(denial)
+            dry_run, error = await self._simulate(role)
+            if error is None:
+                return await self._servable_for(role, dry_run)
+            denial = dry_run.denial
+            if role.as_node is not None and denial is Denied.CREDENTIAL:
+                return Unservable("upstream has refused this node's credential")
+            # A node that knows the credential may be restarting, and a model may become public again.
+            if role.as_node is not None or (role.may_ask and denial is Denied.ANONYMOUS):
+                self.repeat_after = 1
+        if denial is Denied.UNKNOWN:
+            return Unservable(
+                "no node has seen upstream give all of it to anybody, or to a credential that still counts"
+            )
+        return Unservable(denial or str(error), is_incomplete=denial is None)
 
-    async def _servable_for(self, role: ClientRole) -> Servable:
-        decisions = self.dry_run.decisions
+    async def _servable_for(self, role: ClientRole, dry_run: DryRun) -> Servable:
         if (own := role.as_node) is not None:
-            await self.readiness.cluster_records.record_node_access(own, own.client)
-            self.dry_run.add(own.scope, AccessRecord(grants={node_in(own.scope): None}))
+            await self.readiness.facts.note_password(own, own.client, as_holder=True)
         remark = None
         if self.copy.is_for_pods and self.readiness.policy.uses_records and role is self.copy.roles[0]:
-            pod = replace(role, requester=Requester.POD, may_ask=True)
-            if await self._failure(pod) is not None:
+            _, error = await self._simulate(replace(role, requester=Requester.POD, may_ask=True))
+            if error is not None:
                 remark = "not on the pod listener: upstream has not given it to a pod's request"
                 self.repeat_after = min(self.repeat_after, POD_CHECKS)
-        return Servable(role.client_group, remark, self.copy, self.repeat_after, decisions)
+        return Servable(role.client_group, remark, self.copy, self.repeat_after, list(dry_run.repeats.values()))
 
-    async def _failure(self, role: ClientRole) -> PeerdError | None:
-        """Simulate a pull by `role` without upstream, and return the pull's error, or None if the pull works.
+    async def _simulate(self, role: ClientRole) -> tuple[DryRun, PeerdError | None]:
+        """Simulate a pull by `role` without upstream, and return its error, or None if the pull works.
 
-        If the pull fails while upstream is up, and `role.may_ask` is set, get the missing grants from upstream and
-        simulate the pull again.
+        If facts are missing or undated while upstream is up, and `role.may_ask` is set, send the pull's requests to
+        upstream, and simulate the pull again.
         """
-        error = await self._failure_offline(role)
-        if error is None or not (self.copy.is_online and role.may_ask):
-            return error
+        dry_run, error = await self._simulate_once(role)
+        if not (self.copy.is_online and role.may_ask and (error is not None or dry_run.has_undated)):
+            return dry_run, error
         try:
             async with asyncio.timeout(ASK_SECONDS):
                 await self.pull(self.readiness.clients.online(role))
         except (UpstreamDenied, UpstreamRejected, UpstreamForbidden, ContentUnknown):
-            return error
+            return await self._simulate_once(role)
         except (PeerdError, TimeoutError):
             self.repeat_after = 1
-            return error
-        self.dry_run.take_again()
-        # If the pull still fails, the online pull may have used cached results, which add no grant. So try again soon.
-        if (error := await self._failure_offline(role)) is not None:
+            return dry_run, error
+        dry_run, error = await self._simulate_once(role)
+        if error is not None:  # The online pull may have used cached responses, which add no fact.
             self.repeat_after = 1
-        return error
+        return dry_run, error
 
-    async def _failure_offline(self, role: ClientRole) -> PeerdError | None:
-        self.dry_run.begin_pull()
+    async def _simulate_once(self, role: ClientRole) -> tuple[DryRun, PeerdError | None]:
+        client, dry_run = self.readiness.clients.offline(role, self.copy)
         try:
-            await self.pull(self.readiness.clients.offline(role, self.dry_run, self.copy.names))
+            await self.pull(client)
         except PeerdError as error:
-            return without_frames(error)
-        return None
+            return dry_run, without_frames(error)
+        return dry_run, None

@@ -1,34 +1,43 @@
 """Runs the access check for a client's request for a blob, manifest, file or model.
 
-The authorizer looks for a cached result first, then asks upstream, and uses a fallback only if upstream gives no usable
-response. Upstream is asked with each identity that the client may use: anonymously, with the client's credential, and
-with the node credential. The first authorization is enough. The result is a version of the content, which the caller
-then opens.
+A request that begins a pull goes to upstream. Any other request is served without upstream if the client's verdict is
+fresh, and some node knows that the repository contains the digest. A fallback is used only if upstream gives no usable
+response. The result is a version of the content, which the caller then opens.
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable, Hashable, Iterable
+import time
+from collections.abc import Hashable, Iterable
 from contextlib import suppress
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any, TypeVar
 
 from app.access.checks.fallbacks import Fallbacks
-from app.access.checks.upstream_checks import UpstreamChecks
-from app.access.outages import NoUsableResponse, OutageDetector, PullStep
-from app.access.records.check_cache import CheckCache
-from app.access.records.cluster import ClusterRecords
-from app.access.records.source import CheckCacheSource, RecordSource
+from app.access.checks.refusals import Refusals
+from app.access.outages import ANONYMOUS_SECONDS, NoUsableResponse, OutageDetector, PullStep
+from app.access.records.check_cache import Authorized, CheckCache
+from app.access.records.cluster import ClusterFacts
+from app.access.records.peers import Question
 from app.access.repositories import scope_of
-from app.access.request import AccessRequest, ContentVersion, Inconclusive, Kept, KeptTag, UpstreamLookup, WrongSize
-from app.access.rules.decision import ANONYMOUS, Identity
+from app.access.request import (
+    AccessRequest,
+    ContentVersion,
+    Inconclusive,
+    Kept,
+    KeptTag,
+    UpstreamLookup,
+    WrongSize,
+    check_size,
+)
+from app.access.rules.decision import ANONYMOUS, Allowed, Identity, Knowledge, decide, is_refusal
+from app.access.rules.facts import PUBLIC, SOME_CREDENTIAL, UNDATED, content_id
 from app.access.rules.policy import AccessPolicy
-from app.concurrency.single_flight import SingleFlight
-from app.content.location import BlobInRegistry, ManifestInRegistry
+from app.content.location import BlobInRegistry, FileAtUrl, Login, ManifestInRegistry
 from app.content.names import Name
-from app.content.source import RequestCollapser
 from app.errors import (
     ContentUnknown,
+    LoginWanted,
     PeerdError,
     SourceLied,
     UpstreamBlocked,
@@ -36,49 +45,40 @@ from app.errors import (
     UpstreamDown,
     UpstreamForbidden,
     UpstreamUnavailable,
+    anew,
+    without_frames,
 )
 from app.observability.metrics import Metrics
-from app.response_date import ResponseDate
 
 T = TypeVar("T")
 
-ANONYMOUS_SECONDS = 2.0
-"""How long to wait for an anonymous request if a credential can be tried next. After a 429, the node delays its
-anonymous requests to that host, and a client with a credential should not have to wait for that."""
+_TOO_SLOW = "upstream did not answer an anonymous request in time"
+_NOT_AUTHORIZED = (UpstreamDenied, ContentUnknown, UpstreamUnavailable, UpstreamForbidden, SourceLied, Inconclusive)
 
 
+@dataclass(frozen=True, slots=True)
+class _Response:
+    """The version that upstream has authorized, and how many seconds before its return the verdict was given."""
+
+    version: ContentVersion[Any]
+    age_seconds: float
+
+
+@dataclass(eq=False, repr=False)
 class Authorizer:
-    """Runs the access checks for one `AccessPolicy`. An authorization is cached for `ttl_seconds`."""
+    """Runs the access checks for one `AccessPolicy`. A verdict is fresh for `ttl_seconds`."""
 
-    def __init__(
-        self,
-        policy: AccessPolicy,
-        cluster_records: ClusterRecords,
-        check_cache: CheckCache,
-        outages: OutageDetector,
-        *,
-        collapser: RequestCollapser,
-        metrics: Metrics,
-        ttl_seconds: float,
-        clock: Callable[[], float],
-        kept: Kept,
-    ) -> None:
-        self.policy = policy
-        self.cluster_records = cluster_records
-        self.kept = kept
-        self.ttl_seconds = ttl_seconds
-        self.outages = outages
-        self._collapser = collapser
-        self._metrics = metrics
-        self._check_cache = check_cache
-        record_source: RecordSource = (
-            cluster_records if policy.uses_records else CheckCacheSource(check_cache, ttl_seconds)
-        )
-        self.fallbacks = Fallbacks(record_source, cluster_records, check_cache, kept, metrics)
-        self.checks = UpstreamChecks(
-            policy, record_source, cluster_records, check_cache, self.fallbacks, kept, metrics, ttl_seconds, clock
-        )
-        self._asking_nodes: SingleFlight[object, int | None] = SingleFlight()
+    policy: AccessPolicy
+    facts: ClusterFacts
+    check_cache: CheckCache
+    kept: Kept
+    metrics: Metrics
+    ttl_seconds: float
+    outages: OutageDetector
+    fallbacks: Fallbacks
+
+    def __post_init__(self) -> None:
+        self._refusals = Refusals(self.policy, self.facts, self.check_cache, self.fallbacks, self.kept)
 
     async def authorize(self, request: AccessRequest[T], lookup: UpstreamLookup[T]) -> ContentVersion[T]:
         """Run the access check for a request, and return the version that the client may read.
@@ -88,199 +88,251 @@ class Authorizer:
             UpstreamError, SourceLied: upstream gave no usable response, and there is no fallback for this client.
             PeerdError: the errors of `UpstreamLookup.true_size`.
         """
-        # Try the cache before getting the node credential, which may run a credential helper.
-        presented = dict.fromkeys((ANONYMOUS, *request.identities))
-        if (version := await self._from_cache(request, lookup, presented)) is not None:
+        # This comes before the node credential, which may run a credential helper.
+        if (version := await self._known(request, lookup, dict.fromkeys((ANONYMOUS, *request.identities)))) is not None:
             return version
-        if (node := await lookup.node_identity()) is not None:
-            request = replace(request, identities=[*request.identities, node])
-            if (version := await self._from_cache(request, lookup, [node])) is not None:
-                return version
+        request = await with_node_credential(request, lookup)
+        if (
+            version := await self._known(request, lookup, (one for one in request.identities if one.is_node))
+        ) is not None:
+            return version
         return await self.outages.result_or_fallback(
-            self._check_cache.request(request, request.client),
+            self.check_cache.request(request, request.client),
             request.location,
-            partial(self._ask_all, request, lookup),
+            partial(self.ask, request, lookup),
             partial(self.fallbacks.find, request, lookup),
-            PullStep(
-                self._check_cache.pull(request.repository, request.client),
-                has_digest=request.digest_version is not None,
-            ),
+            PullStep(self.check_cache.pull(request.repository, request.client), has_digest=request.key is not None),
         )
 
     def pull_of(self, location: BlobInRegistry | ManifestInRegistry) -> Hashable:
         """Return the `PullStep.pull` of a request: a hash of its repository and its credential."""
-        return self._check_cache.pull(scope_of(location), Identity(location.authorization))
+        return self.check_cache.pull(scope_of(location), Identity(location.authorization))
 
     async def kept_version(self, tag: Name) -> KeptTag | None:
         """Return the version of a tag that the cluster keeps, or None if the tag is not kept."""
         return await self.kept.resolution(tag)
 
-    async def public_size(
-        self, request: AccessRequest[T], lookup: UpstreamLookup[T], collapser: RequestCollapser
-    ) -> int | None:
-        """Handle a peer's request for the size in bytes of a public blob or manifest, and return that size.
+    # Without upstream
 
-        This node's records are tried first, then other nodes, and then an anonymous request. If the content is not
-        public, or upstream fails, upstream's error is raised.
-        """
-        version = (
-            self.checks.remembered(request, ANONYMOUS)
-            or await self._public_at_nodes(request, collapser)
-            or await self.checks.ask(request, lookup, ANONYMOUS)
-        )
-        await self.checks.record_source.record_grant(request, ANONYMOUS, version, ResponseDate.now())
-        return version.size
-
-    async def learn(self, request: AccessRequest[T], lookup: UpstreamLookup[T]) -> None:
-        """Find out and record whether a manifest is public in its repository.
-
-        Peers are asked first. If they do not know, upstream is asked anonymously, and its errors are raised. It is not
-        enough that the digest is public elsewhere, because anyone can push a private image's manifest to a public
-        repository.
-        """
-        version = await self._public_at_nodes(request, self._collapser)
-        if version is None or not await self.cluster_records.is_public_in(request):
-            if request.key and await self.cluster_records.is_anonymous_denied(
-                request.key, request.scope, request.location.host
-            ):
-                self.cluster_records.record_private(request.scope)
-                return
-            version = await self.checks.ask(request, lookup, ANONYMOUS)
-        self.cluster_records.record_public_in(request, version.size)
-        await self.checks.record_source.record_grant(request, ANONYMOUS, version, ResponseDate.now())
-
-    async def confirm(self, request: AccessRequest[T], lookup: UpstreamLookup[T], identity: Identity) -> None:
-        """Run and record an access check for content that the client has not requested itself.
-
-        A failure raises PeerdError, but is not recorded as a denial.
-        """
-        checks = replace(self.checks, policy=replace(self.policy, records_denials=False))
-        public = await self._public_at_nodes(request, self._collapser) if identity == ANONYMOUS else None
-        await checks.accept(request, lookup, identity, public or await checks.ask(request, lookup, identity))
-
-    async def _from_cache(
-        self, request: AccessRequest[T], lookup: UpstreamLookup[T], identities: Iterable[Identity]
+    async def _known(
+        self,
+        request: AccessRequest[T],
+        lookup: UpstreamLookup[T],
+        identities: Iterable[Identity],
+        source: str = "memory",
     ) -> ContentVersion[T] | None:
-        """Return the version that a cached authorization lets one of `identities` read, or None if there is none."""
-        for identity in identities:
-            if (version := self.checks.remembered(request, identity)) is not None:
-                with suppress(WrongSize):
-                    await self.checks.accept_again(request, lookup, identity, version)
-                    self._metrics.count_access_check("given", "memory")
-                    return version
+        """Return the requested version if one of `identities` has a fresh verdict that covers it; otherwise None."""
+        if request.begins_pull or request.digest_version is None or request.key is None:
+            return None
+        for identity in (one for one in identities if one.expires_at > time.time()):
+            cached = self.check_cache.get(request, identity, self.ttl_seconds)
+            if not (isinstance(cached, Authorized) or self._is_fresh(request, identity)):
+                continue
+            size = cached.size if isinstance(cached, Authorized) else None
+            if self.policy.uses_records:
+                known = Knowledge(content=content_id(request.key), facts=self.facts.of(request.scope))
+                allowed = decide(known, await self.facts.principals(request, identity, is_accepted=True))
+                if not isinstance(allowed, Allowed) or allowed.proof is None or allowed.proof.date == UNDATED:
+                    continue
+                size = allowed.proof.size
+            with suppress(WrongSize):
+                await check_size(request, lookup, version := request.digest_version.with_size(size))
+                self.metrics.count_access_check("given", source)
+                return version
         return None
 
-    async def _ask_all(self, request: AccessRequest[T], lookup: UpstreamLookup[T]) -> ContentVersion[T]:
-        """Ask upstream with one identity after another, and return the first version that it authorizes.
+    def _is_fresh(self, request: AccessRequest[Any], identity: Identity) -> bool:
+        return self.policy.shares_results and self.check_cache.is_fresh(request, identity, self.ttl_seconds)
 
-        If none is authorized, raise the error for the client's own identity. If upstream gave no usable response to one
-        of the identities, that error is wrapped in NoUsableResponse, so that a fallback may be served.
+    # What a repository contains
+
+    def is_confirmed(self, request: AccessRequest[Any]) -> bool:
+        """Return whether this node knows from the registry that the repository contains the requested digest."""
+        known, content = self.facts.of(request.scope), "" if request.key is None else content_id(request.key)
+        return any((one := known.shown(content, to)) and one.date > UNDATED for to in (PUBLIC, SOME_CREDENTIAL))
+
+    async def confirm(self, request: AccessRequest[T], lookup: UpstreamLookup[T]) -> None:
+        """Find out whether a repository contains a digest that the client has not requested.
+
+        Raises PeerdError if the registry does not confirm it. That is not recorded as a denial of a credential.
         """
-        identities = self._in_order(request)
+        failure = await self._learn(request, lookup)
+        for identity in (await with_node_credential(request, lookup)).identities:
+            client = await self.facts.principals(request, identity, is_accepted=True)
+            if not self.is_confirmed(request) and self.facts.of(request.scope).is_member(client.presented):
+                await self._record(request, identity, await self._send(lookup, identity, Login()))
+        if not (self.is_confirmed(request) or self.facts.of(request.scope).denies(PUBLIC)):
+            raise failure or ContentUnknown(f"{request.location} is not public")
+
+    async def _learn(
+        self, request: AccessRequest[T], lookup: UpstreamLookup[T], seconds: float | None = None
+    ) -> PeerdError | None:
+        """Learn from a peer that the repository contains a digest, or else find out whether it is public there.
+
+        Return the error of the anonymous request, if it has failed.
+        """
+        if request.key is not None and self.policy.shares_results and not self.is_confirmed(request):
+            await self.facts.learn_from_peer(Question(request.scope, request.key, request.location.host))
+        try:
+            if not self.is_confirmed(request):
+                async with asyncio.timeout(seconds):
+                    await self.ask_if_public(request, lookup)
+        except TimeoutError:
+            return UpstreamUnavailable(_TOO_SLOW)
+        except PeerdError as error:
+            return without_frames(error)
+        return None
+
+    async def ask_if_public(self, request: AccessRequest[T], lookup: UpstreamLookup[T], *, alone: bool = False) -> None:
+        """Record whether the registry shows a digest to anonymous requests, unless that is known.
+
+        Unless `alone`, one node asks for the whole cluster. The errors of this node's own request are raised.
+        """
+        known = self.facts.of(request.scope)
+        shown = None if request.key is None else known.shown(content_id(request.key), PUBLIC)
+        if known.denies(PUBLIC) or (shown is not None and shown.date > UNDATED):
+            return
+        asks_peer = self.policy.shares_results and not alone
+        if asks_peer and (theirs := await self.facts.peers.public_facts(request.location)) is not None:
+            self.facts.add_dated(request.scope, theirs)
+            return
+        await self._record(request, ANONYMOUS, await self._ask(request, lookup, ANONYMOUS, Login()))
+
+    # Asking upstream
+
+    async def ask(self, request: AccessRequest[T], lookup: UpstreamLookup[T]) -> ContentVersion[T]:
+        """Ask upstream with one of the request's identities after another, and return the first authorized version.
+
+        If none is authorized, raise the error for the client. If upstream gave no usable response to one of the
+        identities, that error is wrapped in NoUsableResponse, so that a fallback may be served.
+        """
+        if fresh := [one for one in request.identities if not request.begins_pull and self._is_fresh(request, one)]:
+            await self._learn(request, lookup, None if fresh == [ANONYMOUS] else ANONYMOUS_SECONDS)
+            if (version := await self._known(request, lookup, fresh, "peer")) is not None:
+                return version
+        identities = list(request.identities)
+        if fresh or not self.policy.asks_anonymously_first or self.facts.of(request.scope).denies(PUBLIC):
+            identities.sort(key=lambda one: (one not in fresh, one == ANONYMOUS))
+        return await self._ask_in_turn(request, lookup, identities)
+
+    async def _ask_in_turn(
+        self, request: AccessRequest[T], lookup: UpstreamLookup[T], identities: list[Identity]
+    ) -> ContentVersion[T]:
         errors: dict[Identity, PeerdError] = {}
         for identity in identities:
-            is_time_limited = identity == ANONYMOUS != identities[-1]
             try:
-                return await self._ask(request, lookup, identity, ANONYMOUS_SECONDS if is_time_limited else None)
-            except _NotAuthorized as failed:
-                errors[identity] = failed.error
-                if isinstance(failed.error, Inconclusive) and identity != ANONYMOUS and ANONYMOUS in errors:
+                async with asyncio.timeout(ANONYMOUS_SECONDS if identity == ANONYMOUS != identities[-1] else None):
+                    response = await self._ask(
+                        request, lookup, identity, _login(request, is_fresh=self._is_fresh(request, identity))
+                    )
+            except TimeoutError:
+                errors[identity] = UpstreamUnavailable(_TOO_SLOW)
+            except LoginWanted:
+                raise
+            except _NOT_AUTHORIZED as error:
+                errors[identity] = error
+                if isinstance(error, Inconclusive) and identity != ANONYMOUS and ANONYMOUS in errors:
                     identities.append(ANONYMOUS)  # Try anonymously once more, this time without a time limit.
-        if any(isinstance(error, UpstreamUnavailable | UpstreamBlocked | SourceLied) for error in errors.values()):
-            raise NoUsableResponse(errors[request.client], is_outage=isinstance(errors.get(ANONYMOUS), UpstreamDown))
-        raise errors[request.client]
-
-    def _in_order(self, request: AccessRequest[Any]) -> list[Identity]:
-        if self.policy.asks_anonymously_first and not self.cluster_records.record(request.scope).is_refused:
-            return list(request.identities)
-        return sorted(request.identities, key=lambda one: one == ANONYMOUS)
+            else:
+                try:
+                    return await self._accept(
+                        request, lookup, identity, response, may_be_public=ANONYMOUS not in errors
+                    )
+                except WrongSize as error:
+                    await self._refusals.note_page(request, lookup, identity, error)
+                    errors[identity] = error
+        failure = lookup.error_for(request.client, errors)
+        if any(isinstance(one, UpstreamUnavailable | UpstreamBlocked | SourceLied) for one in errors.values()):
+            raise NoUsableResponse(failure, is_outage=isinstance(errors.get(ANONYMOUS), UpstreamDown))
+        raise failure
 
     async def _ask(
-        self, request: AccessRequest[T], lookup: UpstreamLookup[T], identity: Identity, seconds: float | None
-    ) -> ContentVersion[T]:
-        """Return the version that upstream authorizes for one identity, or raise _NotAuthorized.
+        self, request: AccessRequest[T], lookup: UpstreamLookup[T], identity: Identity, login: Login
+    ) -> _Response:
+        """Ask upstream with one identity. A refusal is recorded and raised."""
+        if not login.stops_at_challenge and (denial := self._cached_denial(request, identity)) is not None:
+            self.metrics.count_access_check("refused", "memory")
+            raise anew(denial)
+        try:
+            return await self._send(lookup, identity, login)
+        except (Inconclusive, LoginWanted):
+            raise
+        except PeerdError as error:
+            to_raise = await self._refusals.heed(request, lookup, identity, error)
+            self.metrics.count_access_check("refused" if is_refusal(to_raise) else "unknown", "upstream")
+            if to_raise is error:
+                raise
+            raise to_raise from error
 
-        `seconds` limits the wait for upstream. None means no limit.
+    async def _send(self, lookup: UpstreamLookup[T], identity: Identity, login: Login) -> _Response:
+        # A credential may be revoked while upstream responds, and a token outlives its password. So the verdict is
+        # dated from before the request, or from the login. Otherwise it could end a later denial.
+        began = self.check_cache.clock()
+        login_age = 0.0 if login.is_new else await lookup.login_age_seconds(identity)
+        version = await lookup.ask(identity, login)
+        took = self.check_cache.clock() - began
+        response_age = version.response_date.age_seconds if version.response_date else 0.0
+        self.metrics.count_access_check("given", "memory" if response_age > took else "upstream")
+        return _Response(version, max(took + login_age, response_age))
+
+    def _cached_denial(self, request: AccessRequest[Any], identity: Identity) -> PeerdError | None:
+        """Return a recent refusal that should be repeated without asking upstream, or None.
+
+        A cached 404 is not used for a scope on the keep list. Upstream may have gone down since, and the client should
+        then get the kept copy.
         """
-        # A concurrent request may have cached an authorization in the meantime.
-        if (known := await self._from_cache(request, lookup, [identity])) is not None:
-            return known
-        deadline = None if seconds is None else asyncio.get_running_loop().time() + seconds
-        if identity == ANONYMOUS:
-            return await self._ask_anonymously(request, lookup, deadline)
-        version = await _within(deadline, self.checks.ask(request, lookup, identity))
-        return await self._accept(request, lookup, identity, version)
+        if request.begins_pull or (request.key is None and not self.policy.repeats_for_names):
+            return None
+        result = self.check_cache.get(request, identity, min(self.ttl_seconds, self.policy.repeat_seconds))
+        if isinstance(result, ContentUnknown) and request.scope in self.kept.scopes():
+            return None
+        return result if isinstance(result, self.policy.cached_denials) else None
 
-    async def _ask_anonymously(
-        self, request: AccessRequest[T], lookup: UpstreamLookup[T], deadline: float | None
+    async def _accept(
+        self,
+        request: AccessRequest[T],
+        lookup: UpstreamLookup[T],
+        identity: Identity,
+        response: _Response,
+        *,
+        may_be_public: bool,
     ) -> ContentVersion[T]:
-        if (public := await _within(deadline, self._public_at_nodes(request, self._collapser))) is not None:
-            with suppress(WrongSize):
-                return await self.checks.accept(request, lookup, ANONYMOUS, public)
-        version = await _within(deadline, self.checks.ask(request, lookup, ANONYMOUS))
-        if request.digest_version is not None and len(request.identities) > 1:
+        """Record an authorization, and return its version. Raises WrongSize if the content has another size."""
+        began = self.check_cache.clock()
+        version: ContentVersion[T] = response.version
+        if identity == ANONYMOUS and request.digest_version is not None and len(request.identities) > 1:
             # The response may be a login page. Drop its details, so that the page's size is not stored as the size of
             # content that a credential would get.
             version = request.digest_version.with_size(version.size)
-        await self._accept(request, lookup, ANONYMOUS, version)
-        self.checks.end_anonymous_denial(request)
+        await check_size(request, lookup, version)
+        pinned, of_pinned = lookup.by_digest(version) or (request, lookup)
+        # Any account may read a public image, so a credential shows a membership only if the image is not public.
+        is_in_doubt = identity != ANONYMOUS and may_be_public and isinstance(pinned.location, ManifestInRegistry)
+        if is_in_doubt and self.policy.uses_records:
+            await self._learn(pinned, of_pinned, ANONYMOUS_SECONDS)
+        await self._record(
+            pinned, identity, _Response(version, response.age_seconds + self.check_cache.clock() - began)
+        )
         return version
 
-    async def _accept(
-        self, request: AccessRequest[T], lookup: UpstreamLookup[T], identity: Identity, version: ContentVersion[T]
-    ) -> ContentVersion[T]:
-        try:
-            return await self.checks.accept(request, lookup, identity, version)
-        except WrongSize as error:
-            await self.checks.note_page(request, lookup, identity, error)
-            raise _NotAuthorized(error) from None
-
-    async def _public_at_nodes(
-        self, request: AccessRequest[T], collapser: RequestCollapser
-    ) -> ContentVersion[T] | None:
-        """Return the requested version if the request has a digest and other nodes know it to be public; else None.
-
-        A peer that has the content is asked first. If that peer does not know, `collapser` asks the nodes that check
-        upstream on behalf of the whole cluster.
-        """
-        if request.digest_version is None or (key := request.key) is None:
-            return None
-        if not self.policy.shares_results or self.checks.cached_denial(request, ANONYMOUS):
-            return None
-
-        async def ask() -> int | None:
-            report = await self.cluster_records.report(key, request.scope, request.location.host, thorough=False)
-            if (public := request.public_version(report.content)) is not None:
-                return public.size
-            return None if report.scope.is_refused else await collapser.public_size(request.location)
-
-        if (
-            size := await self._asking_nodes.ask((self._check_cache.request(request, ANONYMOUS), collapser), ask)
-        ) is None:
-            return None
-        self._metrics.count_access_check("given", "peer")
-        return request.digest_version.with_size(size)
+    async def _record(self, request: AccessRequest[Any], identity: Identity, response: _Response) -> None:
+        version, requested_at = response.version, self.check_cache.clock() - response.age_seconds
+        self.check_cache.put(request, identity, Authorized(version.key, version.size), requested_at=requested_at)
+        if isinstance(request.location, ManifestInRegistry):
+            self.check_cache.note_allowed(request, identity, requested_at=requested_at)
+        if self.policy.uses_records:
+            date = int((time.time() - response.age_seconds) * 1000)
+            await self.facts.record_allowed(request, identity, version, date)
 
 
-class _NotAuthorized(Exception):
-    """Upstream has denied one identity or has not responded to it, so the next identity is tried.
-
-    Errors from opening the content are not wrapped in this exception.
-    """
-
-    def __init__(self, error: PeerdError) -> None:
-        self.error = error
+async def with_node_credential(request: AccessRequest[T], lookup: UpstreamLookup[T]) -> AccessRequest[T]:
+    """Return the request with the node credential as its last identity, if the client may use one."""
+    node = await lookup.node_identity()
+    return request if node is None else replace(request, identities=[*request.identities, node])
 
 
-async def _within(deadline: float | None, awaitable: Awaitable[T]) -> T:
-    """Await `awaitable` until `deadline`, a time on the event loop's clock, or without a limit if it is None.
-
-    A timeout, a denial or a failure of upstream is raised as _NotAuthorized.
-    """
-    try:
-        async with asyncio.timeout_at(deadline):
-            return await awaitable
-    except TimeoutError:
-        raise _NotAuthorized(UpstreamUnavailable("upstream did not answer an anonymous request in time")) from None
-    except (UpstreamDenied, ContentUnknown, UpstreamUnavailable, UpstreamForbidden, SourceLied, Inconclusive) as error:
-        raise _NotAuthorized(error) from None
+def _login(request: AccessRequest[Any], *, is_fresh: bool) -> Login:
+    """Return how to log in at a registry. A running pull keeps its token, as it would without peerd."""
+    if isinstance(location := request.location, FileAtUrl):
+        return Login()
+    return Login(request.begins_pull or not (is_fresh or location.has_pull_token), location.can_log_in)

@@ -4,7 +4,7 @@
 resolver.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import replace
 
@@ -15,15 +15,17 @@ from app.access.checks.header_variants import Variants
 from app.access.checks.lookups import LookupContext, ResolvedFile
 from app.access.checks.requests import Requests
 from app.access.checks.tags import Staleness, Tags
+from app.access.records.peers import Question
+from app.access.records.store import now_ms
 from app.access.repositories import Repositories, full_name, scope_of
 from app.access.request import ContentVersion, Inconclusive
+from app.access.rules.decision import is_refusal
+from app.access.rules.facts import PUBLIC, SENDER, Contains, Fact, content_id
 from app.content.digest import Digest
 from app.content.file_headers import varies_by
-from app.content.key import ContentKey
 from app.content.location import BlobInRegistry, FileAtUrl, ListInRegistry, Location, ManifestInRegistry, Requested
 from app.content.names import Name
 from app.content.requester import Requester
-from app.content.source import RequestCollapser
 from app.content.url_digest import digest_in_url, is_at_registry
 from app.content.url_names import exact_name
 from app.errors import ContentUnknown, PeerdError, SourceLied, UpstreamDenied, UpstreamError, UpstreamRejected
@@ -134,17 +136,17 @@ class ContentAccess:
             return False
         return location.digest not in (None, digest_in_url(location.url, registry_hosts=self.registry_hosts))
 
-    async def share_foreign_layer(self, location: FileAtUrl, found: Found) -> None:
-        """Make a verified foreign layer public, if a registry's host has served it without a credential.
+    def share_foreign_layer(self, layer: BlobInRegistry, location: FileAtUrl, found: Found) -> None:
+        """Make a verified foreign layer a part of its image's repository, if a registry's host has served it publicly.
 
-        A foreign layer is a layer that a manifest lists with its own URL. Nothing is done if that URL contains the
-        layer's digest, because `find` has then already checked access to the digest.
+        A foreign layer is a layer that a manifest lists with its own URL, which is `location`.
         """
         is_public = "?" not in location.url and is_at_registry(location.url, registry_hosts=self.registry_hosts)
-        is_apart = self._policy.accepts_any_host and self._has_unproven_digest(location)
-        if is_public and is_apart and found.entry is not None and found.entry.verified:
+        if is_public and self._policy.accepts_any_host and found.entry is not None and found.entry.verified:
             self._blob_finder.cache.share(found.entry)
-            await self._find_blob(location)
+            request, lookup = self.requests.blob(layer)
+            shown = (Contains(content_id(lookup.key), one, now_ms(), found.content.size) for one in (PUBLIC, SENDER))
+            self.authorizer.facts.add_claims(request, shown)
 
     async def _find_file(self, location: FileAtUrl) -> Found:
         """Check access to a file at a URL, and find the version that the client gets.
@@ -244,11 +246,12 @@ class ContentAccess:
             raise ContentUnknown(f"{location} was resolved without a digest")
         pinned = by_digest(location, tag.resolution.digest)
         if tag.failure is None:
-            found = await self._authorized_manifest(pinned)
+            found = await self._manifests.find(pinned)
+            self._note_manifest(pinned)
         else:
             try:
                 # Drop the tag, so that the lookup does not request a tag that has just failed.
-                found = await self._authorized_manifest(replace(pinned, tag=None))
+                found = await self._authorized_manifest(replace(pinned, tag=None, begins_pull=True))
             except PeerdError:
                 if self.requester is Requester.POD:  # This error would reveal the digest of a possibly private image.
                     raise tag.failure from None
@@ -260,9 +263,12 @@ class ContentAccess:
     async def _authorized_manifest(self, location: ManifestInRegistry) -> FoundManifest:
         request, manifest = self.requests.manifest(location)
         version = await self.authorizer.authorize(request, manifest)
+        self._note_manifest(location)
+        return await manifest.find(version)
+
+    def _note_manifest(self, location: ManifestInRegistry) -> None:
         for listener in self._on_manifest:
             listener(location)
-        return await manifest.find(version)
 
     async def list_page(self, location: ListInRegistry) -> ListPage:
         """Return a page of referrers or tags. Lists are not cached, so upstream checks each request itself.
@@ -274,47 +280,48 @@ class ContentAccess:
         client_only = location.subject is None or not self._policy.uses_node_credential
         return await self._upstream.list_page(location, client_only=client_only)
 
-    async def public_size(self, location: Requested, collapser: RequestCollapser) -> int | None:
-        """Handle a peer's `RequestCollapser.public_size`: return the size in bytes of public content.
+    async def public_facts(self, location: BlobInRegistry | ManifestInRegistry, *, alone: bool) -> Sequence[Fact]:
+        """Handle a peer's `Peers.public_facts`. Raises upstream's error if it gives no usable response.
 
-        Through `collapser`, this node may pass the request on to other nodes. The result is None for a URL that does
-        not contain its digest. If the content is not public, upstream's error is raised.
+        Unless `alone`, this node may pass the request on to another node.
         """
-        if self._has_unproven_digest(location):
-            return None
-        if isinstance(location, ManifestInRegistry):
-            return await self.authorizer.public_size(*self.requests.manifest(location), collapser)
-        return await self.authorizer.public_size(*self.requests.blob(location), collapser)
-
-    async def learn(self, location: ManifestInRegistry) -> None:
-        """Find out and record whether a manifest with a digest is public; see `Authorizer.learn`."""
-        await self.authorizer.learn(*self.requests.manifest(location))
+        request, lookup = self.requests.part(location)
+        try:
+            await self.authorizer.ask_if_public(request, lookup, alone=alone)
+        except PeerdError as error:
+            if not is_refusal(error):
+                raise
+        question = Question(request.scope, lookup.key, location.host)
+        return self.authorizer.facts.local.report(question, is_for_peer=True).facts
 
     # For nodes that keep or unpack an image
 
     async def find_copy(self, location: BlobInRegistry) -> Found:
         """Find a blob that this node itself needs, in order to keep or unpack an image.
 
-        The access check is skipped if nodes know that the blob is public or belongs to the repository. If a check is
+        The access check is skipped if nodes know that the repository contains the blob. If a check is
         needed, the errors of `find` may be raised. If a check is needed but `location.peers_only` forbids requests to
         upstream, ContentUnknown is raised.
         """
         if await self._is_known_part(location, location.digest):
-            return await self._blob_finder.find(location)
+            if not self._policy.guards_digests:
+                return await self._blob_finder.find(location)
+            _, lookup = self.requests.blob(location)
+            return await lookup.find(ContentVersion(lookup.key, None))
         return await self.find(location)
 
     async def find_manifest_copy(self, location: ManifestInRegistry) -> FoundManifest:
         """Find a manifest that this node itself needs, in order to keep or unpack an image.
 
-        The access check is skipped if the manifest is requested by digest, and nodes know that it is public or belongs
-        to the repository.
+        The access check is skipped if the manifest is requested by digest, and nodes know that the repository
+        contains it.
         """
         if await self._is_known_part(location, location.reference):
             return await self._manifests.find(location)
         return await self.find_manifest(location, Staleness.NEVER)
 
     async def _is_known_part(self, location: BlobInRegistry | ManifestInRegistry, digest: Digest | str) -> bool:
-        """Return whether nodes know that a digest is public or belongs to this repository.
+        """Return whether nodes know that this repository contains a digest.
 
         - True: the node may download the content without an access check. This does not authorize any client to read
           it. With `--consent cluster`, the result is True for every digest.
@@ -326,11 +333,9 @@ class ContentAccess:
         if isinstance(digest, Digest):
             if not self._policy.guards_digests:
                 return True
-            key = ContentKey.of_digest(digest)
-            is_trusted = self._upstream.is_trusted(location.registry)
-            if await self.authorizer.cluster_records.authorize_copy(
-                key, scope_of(location), location.host, is_trusted=is_trusted
-            ):
+            request, lookup = self.requests.part(location)
+            takes_imports = self._policy.shares_imports or request.scope in self.authorizer.kept.scopes()
+            if await self.authorizer.facts.authorize_copy(request, lookup.key, takes_imports=takes_imports):
                 return True
         if location.peers_only:
             raise ContentUnknown(f"no node has {digest} as a part of this repository")

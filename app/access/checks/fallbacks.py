@@ -1,25 +1,39 @@
 """Finds what a client may get if upstream gives no usable response, such as the last known version.
 
-The access records decide what the client may read. `app.access.outages` decides when the fallback is served.
+The facts decide what the client may read. `app.access.outages` decides when the fallback is served.
 """
 
+import asyncio
 import logging
 import time
-from collections.abc import Iterable, Sequence
-from dataclasses import dataclass, replace
+from collections.abc import Collection, Iterable
+from dataclasses import dataclass, field, replace
 from functools import partial
-from typing import NoReturn, TypeVar
+from typing import Any, NoReturn, TypeVar
 
-from app.access.formats import AccessRecord
-from app.access.outages import SILENT_IMAGE_SECONDS, Fallback
-from app.access.records.check_cache import CheckCache
-from app.access.records.cluster import ClusterRecords
-from app.access.records.source import RecordSource
+from cachetools import TTLCache
+
+from app.access.outages import ANONYMOUS_SECONDS, REMEMBERED_MAX, REUSE_SECONDS, SILENT_IMAGE_SECONDS, Fallback
+from app.access.records.check_cache import Authorized, CheckCache
+from app.access.records.cluster import ClusterFacts
 from app.access.request import AccessRequest, ContentVersion, Kept, StaleKind, UpstreamLookup, check_size
-from app.access.rules.decision import ANONYMOUS, Allowed, Denied, Identity, Knowledge, LastFailure
+from app.access.rules.decision import (
+    ANONYMOUS,
+    Allowed,
+    Decision,
+    Denied,
+    Identity,
+    Knowledge,
+    decide,
+    is_denied,
+    is_refusal,
+)
+from app.access.rules.facts import PUBLIC, Facts, content_id
+from app.access.rules.policy import AccessPolicy
 from app.content.key import ContentKey
-from app.content.location import FileAtUrl
-from app.errors import ContentUnknown, PeerdError, UpstreamDenied, anew
+from app.content.location import FileAtUrl, Login
+from app.content.requester import Requester
+from app.errors import PeerdError, UpstreamDenied, anew
 from app.observability.metrics import Metrics
 from app.response_date import ResponseDate
 
@@ -27,16 +41,22 @@ log = logging.getLogger(__name__)
 
 T = TypeVar("T")
 
+PUBLIC_SECONDS = 3600.0
+"""With `--consent upstream`, public content is served in an outage for this long after its last access check, or for
+`--consent-ttl` if that is longer."""
 
-@dataclass(frozen=True, slots=True)
+
+@dataclass(eq=False, repr=False)
 class Fallbacks:
-    """Finds fallbacks in the access records of this node and its peers, without an access check at upstream."""
+    """Finds fallbacks in the facts of this node and its peers. `ttl_seconds` is how long a verdict is fresh."""
 
-    record_source: RecordSource
-    cluster_records: ClusterRecords
+    policy: AccessPolicy
+    facts: ClusterFacts
     check_cache: CheckCache
     kept: Kept
     metrics: Metrics
+    ttl_seconds: float
+    _failing_for_all: TTLCache[str, None] = field(default_factory=lambda: TTLCache(REMEMBERED_MAX, REUSE_SECONDS))
 
     async def find(self, request: AccessRequest[T], lookup: UpstreamLookup[T]) -> Fallback[ContentVersion[T]] | Denied:
         """Return the fallback for a request, or the reason why the client may read no version.
@@ -62,31 +82,39 @@ class Fallbacks:
                 continue
             if key not in consulted:
                 consulted[key] = await self._consult(request, key)
-            known = replace(
-                consulted[key],
-                visibility=version.visibility,
-                last_failure=self._last_failure(request, identity, version),
-            )
-            if isinstance(verdict := await self.record_source.verdict(request, identity, known), Denied):
-                denied = verdict if denied is Denied.UNKNOWN else denied
+            known = replace(consulted[key], is_public=version.is_public)
+            if isinstance(allowed := await self._decide(request, key, identity, known), Denied):
+                denied = allowed if denied is Denied.UNKNOWN else denied
                 continue
             if version.usable_until <= time.time():
                 denied = Denied.STALE
                 continue
-            serve = partial(self._serve, request, lookup, identity, version, known, verdict)
+            serve = partial(self._serve, request, lookup, identity, version, known, allowed)
+            fallback = Fallback(serve, silent_seconds, is_reusable=not request.begins_pull, is_kept=known.is_kept)
             # For deleted content, even a 404 from a healthy upstream counts as an outage.
-            if not verdict.needs_outage or known.is_deleted:
-                return Fallback(serve, needs_outage=False, silent_seconds=silent_seconds, is_kept=known.report.is_kept)
+            if not allowed.needs_outage or known.is_deleted:
+                return fallback
             # Only `--consent cluster` may serve kept content after mere silence. An imported image needs a real outage.
-            is_prompt = known.is_unrestricted_by_policy and known.report.is_kept
-            only_in_outage.append(Fallback(serve, needs_outage=True, silent_seconds=silent_seconds, is_kept=is_prompt))
+            is_prompt = known.is_unrestricted_by_policy and known.is_kept
+            only_in_outage.append(replace(fallback, needs_outage=True, is_kept=is_prompt))
         if only_in_outage:
             return only_in_outage[0]
-        is_kept = any(known.report.is_kept for known in consulted.values())
-        scopes = [self.cluster_records.record(request.scope), *(known.report.scope for known in consulted.values())]
-        has_grants = any(known.has_grants for known in consulted.values())
-        error = _error(request, _challenge(request, scopes, has_grants=has_grants), silent_seconds)
-        return denied if error is None else replace(error, is_kept=is_kept and request.digest_version is not None)
+        return self._error(request, consulted.values(), silent_seconds) or denied
+
+    def _error(
+        self, request: AccessRequest[T], consulted: Collection[Knowledge], silent_seconds: float
+    ) -> Fallback[ContentVersion[T]] | None:
+        """Return a fallback that raises an error, for a client that may read no version; None if it should wait."""
+        if (
+            challenge := _challenge(request, [self.facts.of(request.scope), *(one.facts for one in consulted)])
+        ) is not None:
+            error: Fallback[ContentVersion[T]] = Fallback(partial(_ask_for_login, challenge), silent_seconds)
+        elif request.timeout_seconds is not None:
+            error = Fallback(_fail, request.timeout_seconds)
+        else:
+            return None
+        is_kept = request.digest_version is not None and any(known.is_kept for known in consulted)
+        return replace(error, is_reusable=False, is_kept=is_kept)
 
     async def may_read(
         self,
@@ -95,29 +123,27 @@ class Fallbacks:
         version: ContentVersion[T],
         parts: Iterable[ContentKey] = (),
     ) -> bool:
-        """Return whether the records allow an identity to read a version during an outage.
+        """Return whether the facts allow an identity to read a version during an outage.
 
-        `parts` are the blobs and manifests of an image. The result is False if the identity is denied for any of them.
+        `parts` are the blobs and manifests of an image. The result is False if upstream has refused any of them.
         """
         if version.key is None:
             return False
         request = replace(request, identities=[identity])
-        known = replace(await self._consult(request, version.key), visibility=version.visibility)
-        if isinstance(await self.record_source.verdict(request, identity, known), Denied):
+        known = replace(await self._consult(request, version.key), is_public=version.is_public)
+        if isinstance(await self._decide(request, version.key, identity, known), Denied):
             return False
-        of_parts = (replace(known, key=part, is_deleted=False) for part in parts)
-        return Denied.CREDENTIAL not in [await self.record_source.verdict(request, identity, one) for one in of_parts]
+        client, own = await self.facts.principals(request, identity), self.facts.of(request.scope)
+        about_parts = Facts(fact for part in parts for fact in own.about(content_id(part)))
+        of_parts = (Knowledge(content=one.content, facts=about_parts, is_kept=known.is_kept) for one in about_parts)
+        return not any(is_denied(one, client) for one in of_parts if one.content != known.content)
 
-    async def was_granted(self, request: AccessRequest[T], identity: Identity, version: ContentVersion[T]) -> bool:
-        """Return whether the records would allow an identity to read a version, if 404s for that version are ignored.
-
-        Denials of the whole repository or URL still apply, even if they were caused by a 404.
-        """
-        if version.key is None:
+    async def was_granted(self, request: AccessRequest[Any], identity: Identity) -> bool:
+        """Return whether the facts would allow an identity to read a digest, if 404s for it are ignored."""
+        if request.key is None:
             return False
-        request = replace(request, identities=[identity])
-        known = replace(await self.record_source.consult(request, version.key), is_deleted=True)
-        return isinstance(await self.record_source.verdict(request, identity, known), Allowed)
+        known = replace(await self._consult(request, request.key), is_deleted=True, shares_imports=True)
+        return isinstance(await self._decide(request, request.key, identity, known), Allowed)
 
     def served_stale(self, kind: StaleKind, what: object, response_date: ResponseDate, reason: PeerdError) -> None:
         """Count in the metrics, and log, that a stale version of `what` was served because of `reason`."""
@@ -126,28 +152,32 @@ class Fallbacks:
             "serving the last known version of %s, from %.0f s ago: %s", what, response_date.age_seconds, reason
         )
 
-    async def _consult(self, request: AccessRequest[T], key: ContentKey) -> Knowledge:
-        known = await self.record_source.consult(request, key)
+    async def _consult(self, request: AccessRequest[Any], key: ContentKey) -> Knowledge:
+        if not self.policy.uses_records:
+            return Knowledge(content=content_id(key), facts=Facts())
+        known = await self.facts.consult(request, key)
         return replace(
             known,
             is_deleted=self.kept.is_deleted(key, request.scope),
+            is_ready=request.key is None and self.kept.is_ready(request.scope),
+            shares_imports=self.policy.shares_imports or known.is_kept,
             is_unrestricted_by_policy=request.is_unrestricted_by_policy,
-            is_ready=request.digest_version is None and self.kept.is_ready(request.scope),
         )
 
-    def _last_failure(
-        self, request: AccessRequest[T], identity: Identity, version: ContentVersion[T]
-    ) -> LastFailure | None:
-        result = self.check_cache.get(request, identity)
-        if request.digest_version is not None or not isinstance(result, PeerdError):
-            return None
-        if not isinstance(result, ContentUnknown):
-            return LastFailure.DENIED
-        is_later = (
-            version.response_date is not None
-            and self.check_cache.response_date(request, identity).at > version.response_date.at
-        )
-        return LastFailure.MISSING if is_later else LastFailure.MISSING_EARLIER
+    async def _decide(
+        self, request: AccessRequest[Any], key: ContentKey, identity: Identity, known: Knowledge
+    ) -> Decision:
+        if not self.policy.uses_records:
+            seconds = max(self.ttl_seconds, PUBLIC_SECONDS) if identity == ANONYMOUS else self.ttl_seconds
+            cached = self.check_cache.get(request, identity, seconds)
+            return Allowed() if isinstance(cached, Authorized) and cached.key == key else Denied.UNKNOWN
+        if identity != ANONYMOUS and not (known.facts or known.of_parent):
+            return Denied.UNKNOWN  # This saves the slow hashing of the credential.
+        client = await self.facts.client_in(request, identity, known)
+        is_pod = request.location.requester is Requester.POD
+        if isinstance(decide(known, client, is_pod=is_pod), Denied):
+            await self.facts.add_verdicts(request, key, client, known)
+        return decide(known, client, is_pod=is_pod)
 
     async def _serve(
         self,
@@ -156,48 +186,55 @@ class Fallbacks:
         identity: Identity,
         version: ContentVersion[T],
         known: Knowledge,
-        verdict: Allowed,
+        allowed: Allowed,
         reason: PeerdError,
     ) -> ContentVersion[T]:
         # A fallback may be served, and reused, some seconds after it was found.
-        if min(identity.expires_at, version.usable_until) <= time.time():
+        has_expired = min(identity.expires_at, version.usable_until) <= time.time()
+        if has_expired or await self._fails_for_account(request, lookup, identity):
             raise anew(reason)
-        version = version.with_size(verdict.size)
+        version = version.with_size(None if allowed.proof is None else allowed.proof.size)
         await check_size(request, lookup, version)
-        await self.record_source.record_use(request, identity, known, verdict)
+        self.facts.record_use(request, await self.facts.principals(request, identity), known, allowed)
         if request.stale_kind is not None:
             self.served_stale(request.stale_kind, request.location, version.response_date or ResponseDate.now(), reason)
         return version
 
+    async def _fails_for_account(
+        self, request: AccessRequest[T], lookup: UpstreamLookup[T], identity: Identity
+    ) -> bool:
+        """Return whether the registry fails at the client's login, but responds to others. That is no outage.
 
-def _challenge(request: AccessRequest[T], scopes: Sequence[AccessRecord], *, has_grants: bool) -> str | None:
+        A registry may lock an account after failed logins, so a revoked secret's own retries could otherwise open it.
+        """
+        host = request.location.host
+        logins = {request.client, identity} - {ANONYMOUS}
+        if host in self._failing_for_all or not any([await lookup.has_failed_login(one) for one in logins]):
+            return False
+        try:
+            async with asyncio.timeout(ANONYMOUS_SECONDS):
+                await lookup.ask(ANONYMOUS, Login(is_new=True))
+        except (PeerdError, TimeoutError) as error:
+            if isinstance(error, TimeoutError) or not is_refusal(error):
+                self._failing_for_all[host] = None
+                return False
+        return True
+
+
+def _challenge(request: AccessRequest[Any], known: Iterable[Facts]) -> str | None:
     """Return the `WWW-Authenticate` value to send in upstream's place, or None if a login would not help.
 
     containerd sends its pull secret only after a challenge.
     """
-    if request.client.plain == ANONYMOUS and any(one.wants_password for one in scopes):
+    verdicts = [one for facts in known for one in facts.all_verdicts()]
+    if request.client.plain == ANONYMOUS and any(one.wants_password for one in verdicts):
         return 'Basic realm="peerd"'
     can_log_in = not isinstance(request.location, FileAtUrl) and request.location.can_log_in
-    return 'Bearer realm="peerd"' if can_log_in and (has_grants or any(one.is_refused for one in scopes)) else None
+    is_login_known = any(one.principal != PUBLIC or not one.is_grant for one in verdicts)
+    return 'Bearer realm="peerd"' if can_log_in and is_login_known else None
 
 
-def _error(
-    request: AccessRequest[T], challenge: str | None, silent_seconds: float
-) -> Fallback[ContentVersion[T]] | None:
-    """Return a fallback that raises an error, for a client that may read no version.
-
-    The error is a 401 with `challenge`, or else upstream's failure after the request's `timeout_seconds`. Return None
-    if there is neither a challenge nor a timeout.
-    """
-    if challenge is not None:
-        ask = partial(_ask_for_login, challenge)
-        return Fallback(ask, needs_outage=False, silent_seconds=silent_seconds, is_reusable=False)
-    if (seconds := request.timeout_seconds) is not None:
-        return Fallback(_fail, needs_outage=False, silent_seconds=seconds, is_reusable=False)
-    return None
-
-
-async def _fail(reason: PeerdError) -> T:
+async def _fail(reason: PeerdError) -> NoReturn:
     raise reason
 
 

@@ -13,24 +13,26 @@ from typing import Generic, TypeVar
 
 from app.access.checks.authorizer import Authorizer
 from app.access.checks.header_variants import Variants
+from app.access.records.peers import Question
 from app.access.request import AccessRequest, ContentVersion, Inconclusive, UpstreamLookup
-from app.access.rules.decision import ANONYMOUS, Identity, Visibility
+from app.access.rules.decision import ANONYMOUS, Identity
+from app.access.rules.facts import PUBLIC
 from app.concurrency.single_flight import SingleFlight
 from app.content.digest import Digest
 from app.content.freshness import Reuse, usable_until
 from app.content.key import ContentKey
-from app.content.location import FileAtUrl, Location, ManifestInRegistry, Requested
+from app.content.location import FileAtUrl, Location, Login, ManifestInRegistry, Requested
 from app.content.login_pages import Seen, is_html, is_page, is_page_for
 from app.content.manifest_document import plain_type
 from app.content.names import Name, Resolution
-from app.content.signatures import is_signed
 from app.content.source import ManifestStat, NoCollapser, Stat
 from app.errors import ContentUnknown, PeerdError, SourceLied, UpstreamDenied, UpstreamDown
 from app.resolver.blobs import BlobFinder, Found
 from app.resolver.manifests import FoundManifest, Manifests
 from app.upstream import UpstreamSource
-from app.upstream.auth.token import is_own_secret
+from app.upstream.auth.token import LoginState, is_own_secret
 
+T = TypeVar("T")
 Reported = TypeVar("Reported")
 Opened = TypeVar("Opened")
 At = TypeVar("At", bound=Requested)
@@ -62,29 +64,47 @@ class LookupContext:
         return None if secret is None else Identity(secret, is_node=True, is_for_other_hosts=not is_own_secret(secret))
 
 
-class _ByDigest(UpstreamLookup[Reported | None], Generic[At, Reported, Opened]):
+class AtRegistry(UpstreamLookup[T], Generic[At, T]):
+    """The base class of the lookups that may log in at a registry."""
+
+    def __init__(self, context: LookupContext, location: At) -> None:
+        self._context = context
+        self._location = location
+
+    async def node_identity(self) -> Identity | None:
+        """See `UpstreamLookup`."""
+        return await self._context.node_identity(self._location)
+
+    async def login_age_seconds(self, identity: Identity) -> float:
+        """See `UpstreamLookup`."""
+        return (await self._login_state(identity)).age_seconds
+
+    async def has_failed_login(self, identity: Identity) -> bool:
+        """See `UpstreamLookup`."""
+        return (await self._login_state(identity)).has_failed
+
+    async def _login_state(self, identity: Identity) -> LoginState:
+        if isinstance(asked := self._asked(identity, Login()), FileAtUrl):
+            return LoginState()
+        return await self._context.upstream.login_state(asked, client_only=not identity.is_node)
+
+    def _asked(self, identity: Identity, login: Login) -> At:
+        if isinstance(self._location, FileAtUrl):
+            return replace(self._location, authorization=identity.authorization)
+        return replace(self._location, authorization=identity.authorization, login=login)
+
+
+class _ByDigest(AtRegistry[At, Reported | None], Generic[At, Reported, Opened]):
     """The base class of the lookups for content that is requested by digest.
 
     A version's `details` are the metadata that upstream has just reported, or None if upstream was not asked.
     """
 
     def __init__(self, context: LookupContext, location: At, digest: Digest) -> None:
+        super().__init__(context, location)
         self.key = ContentKey.of_digest(digest)
-        self._context = context
-        self._location = location
         self._digest = digest
         self._found: tuple[ContentVersion[Reported | None], Opened] | None = None
-
-    async def node_identity(self) -> Identity | None:
-        """Return the identity of the node credential, or None if there is none that this request may use."""
-        return await self._context.node_identity(self._location)
-
-    async def login_age_seconds(self, identity: Identity) -> float:
-        """Return how many seconds ago upstream last checked the identity's password; 0 if `ask` sends the password."""
-        location: Requested = self._location
-        if isinstance(location, FileAtUrl):
-            return 0.0
-        return await self._context.upstream.login_age_seconds(replace(location, authorization=identity.authorization))
 
     async def find(self, version: ContentVersion[Reported | None]) -> Opened:
         """Find the content of a version, reusing the result if `true_size` has just found it."""
@@ -99,10 +119,10 @@ class _ByDigest(UpstreamLookup[Reported | None], Generic[At, Reported, Opened]):
 class ManifestLookup(_ByDigest[ManifestInRegistry, ManifestStat, FoundManifest]):
     """The lookup for a manifest that is requested by digest."""
 
-    async def ask(self, identity: Identity) -> ContentVersion[ManifestStat | None]:
+    async def ask(self, identity: Identity, login: Login) -> ContentVersion[ManifestStat | None]:
         """Request the manifest's metadata from the registry with `identity`. Raises if the request fails."""
-        asked = replace(self._location, authorization=identity.authorization)
-        stat = await self._context.manifest_stats.ask((asked, identity), partial(self._stat, asked, identity))
+        asked = self._asked(identity, login)
+        stat = await self._context.manifest_stats.ask((asked, identity, login), partial(self._stat, asked, identity))
         return ContentVersion(self.key, stat, stat.size)
 
     async def true_size(self, version: ContentVersion[ManifestStat | None]) -> int:
@@ -131,24 +151,24 @@ class ManifestLookup(_ByDigest[ManifestInRegistry, ManifestStat, FoundManifest])
 class BlobLookup(_ByDigest[Location, Stat, Found]):
     """The lookup for a blob, or for a file whose URL contains its digest.
 
-    `untrusted_scope` is the request's repository or URL if the host is untrusted, and None if the host is trusted. An
-    untrusted host may be a server that the client itself runs.
+    `is_listed` says whether an option lists the host. Any other host may be a server that the client itself runs.
     """
 
     def __init__(
-        self, context: LookupContext, location: Location, digest: Digest, untrusted_scope: Name | None
+        self, context: LookupContext, location: Location, digest: Digest, scope: Name, *, is_listed: bool
     ) -> None:
         super().__init__(context, location, digest)
-        self._untrusted_scope = untrusted_scope
+        self._question = Question(scope, self.key, location.host)
+        self._is_listed = is_listed
 
-    async def ask(self, identity: Identity) -> ContentVersion[Stat | None]:
+    async def ask(self, identity: Identity, login: Login) -> ContentVersion[Stat | None]:
         """Request the blob's metadata from upstream with `identity`.
 
         Raises upstream's errors, or SourceLied if the response looks like a login page.
         """
-        asked = replace(self._location, authorization=identity.authorization)
+        asked = self._asked(identity, login)
         request = partial(self._context.upstream.stat, asked, client_only=not identity.is_node)
-        stat = await self._context.stats.ask((asked, identity), request)
+        stat = await self._context.stats.ask((asked, identity, login), request)
         if is_page(_seen_for_blob(stat)):
             raise SourceLied(f"upstream answers with {plain_type(stat.media_type or '')} for {asked}")
         return ContentVersion(self.key, stat, stat.size)
@@ -158,22 +178,15 @@ class BlobLookup(_ByDigest[Location, Stat, Found]):
         return (await self.find(version)).content.stat.size
 
     async def _find(self, version: ContentVersion[Stat | None]) -> Found:
-        apart = self._location.host if await self._is_apart(version.size) else None
+        apart = self._location.host if await self._is_apart() else None
         return await self._context.blob_finder.find(self._location, reported=version.details, apart=apart)
 
-    async def _is_apart(self, size: int | None) -> bool:
-        """Return whether the blob must be downloaded from the requested host, even if the cluster has a copy.
-
-        An untrusted host can claim to have any digest, so its authorization alone proves nothing.
-        """
-        if self._untrusted_scope is None:
-            return False
-        host = self._location.host
-        if self._context.blob_finder.cache.get(ContentKey.apart(self._digest, host)) is not None:
+    async def _is_apart(self) -> bool:
+        """Return whether the blob must be downloaded from the requested host, even if the cluster has a copy."""
+        if self._context.blob_finder.cache.get(ContentKey.apart(self._digest, self._location.host)) is not None:
             return True
-        return not await self._context.authorizer.cluster_records.is_shared_with_host(
-            self.key, self._untrusted_scope, host, size
-        )
+        origin = await self._context.authorizer.facts.origin(self._question)
+        return not origin.is_vouched and (origin.has_copy or not self._is_listed)
 
 
 @dataclass(frozen=True, slots=True)
@@ -198,7 +211,7 @@ class FileLookup(UpstreamLookup[ResolvedFile]):
         self._variants = context.variants
         self._location = location
 
-    async def ask(self, identity: Identity) -> ContentVersion[ResolvedFile]:
+    async def ask(self, identity: Identity, login: Login) -> ContentVersion[ResolvedFile]:  # noqa: ARG002
         """Resolve the URL with an identity, and return the version; see `UpstreamLookup`.
 
         Raises Inconclusive if the identity's headers do not change the file. The caller must then repeat the access
@@ -258,9 +271,7 @@ class FileLookup(UpstreamLookup[ResolvedFile]):
             return Reuse(0.0)
         policy = self._authorizer.policy
         seconds = self._blob_finder.resolver.ttl_seconds
-        is_public = asked.plain.is_anonymous and not self._authorizer.cluster_records.has_anonymous_denial(
-            self._request.scope
-        )
+        is_public = asked.plain.is_anonymous and not self._authorizer.facts.of(self._request.scope).denies(PUBLIC)
         return Reuse(
             seconds if policy.shares_results else min(seconds, self._authorizer.ttl_seconds),
             asked.not_before,
@@ -300,8 +311,7 @@ class FileLookup(UpstreamLookup[ResolvedFile]):
         self, asked: FileAtUrl, resolution: Resolution, key: ContentKey | None
     ) -> ContentVersion[ResolvedFile]:
         response_date = self._blob_finder.resolver.response_date(resolution)
-        visibility = Visibility.PRIVATE if is_signed(asked.url) else Visibility.UNKNOWN
-        return ContentVersion(key, ResolvedFile(asked, resolution), response_date=response_date, visibility=visibility)
+        return ContentVersion(key, ResolvedFile(asked, resolution), response_date=response_date)
 
 
 def _seen_for_blob(stat: Stat) -> Seen:

@@ -4,18 +4,17 @@
 """
 
 from dataclasses import dataclass, replace
-from typing import TypeVar
+from typing import Any, Final, TypeVar
 from urllib.parse import urlsplit
 
 from app.access.checks.lookups import BlobLookup, FileLookup, LookupContext, ManifestLookup, ResolvedFile
-from app.access.formats import ANY_SIGNATURE
 from app.access.repositories import Repositories, scope_of
 from app.access.request import AccessRequest, ContentVersion
 from app.access.rules.decision import ANONYMOUS, Identity
 from app.access.rules.policy import AccessPolicy
 from app.content.digest import Digest
 from app.content.key import ContentKey
-from app.content.location import FileAtUrl, Location, ManifestInRegistry, Requested
+from app.content.location import BlobInRegistry, FileAtUrl, Location, ManifestInRegistry, Requested
 from app.content.names import Name
 from app.content.signatures import canonical_url, is_signed
 from app.content.source import ManifestStat, Stat
@@ -23,6 +22,10 @@ from app.content.url_digest import is_at_registry
 from app.errors import ContentUnknown
 
 T = TypeVar("T")
+
+ANY_SIGNATURE: Final = "any"
+"""Stands in for the signature of a signed URL with `--consent cluster`, where all signatures count as the same
+identity. Without any signature, the request would look anonymous, and the file would be recorded as public."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,8 +45,9 @@ class Requests:
             raise TypeError(f"{location} names no digest")
         manifest = ManifestLookup(self.context, location, location.reference)
         request: AccessRequest[ManifestStat | None] = self._by_digest(location, ContentVersion(manifest.key, None))
-        # Even an untrusted registry is trusted here, because it must send the manifest itself.
-        return replace(request, is_trusted=True, is_unrestricted_by_policy=not self.policy.guards_digests), manifest
+        if location.begins_pull and self.policy.checks_each_pull:
+            request = replace(request, identities=[request.client], begins_pull=True)
+        return replace(request, is_unrestricted_by_policy=not self.policy.guards_digests), manifest
 
     def blob(self, location: Location) -> tuple[AccessRequest[Stat | None], BlobLookup]:
         """Return the access request and the lookup for a blob, or for a URL that contains its file's digest.
@@ -55,15 +59,25 @@ class Requests:
         request: AccessRequest[Stat | None] = self._by_digest(
             location, ContentVersion(ContentKey.of_digest(location.digest), None)
         )
-        untrusted_scope = None if request.is_trusted else request.scope
-        return request, BlobLookup(self.context, location, location.digest, untrusted_scope)
+        upstream = self.context.upstream
+        if isinstance(location, FileAtUrl):
+            is_listed = is_at_registry(location.url, registry_hosts=upstream.registry_hosts)
+        else:
+            is_listed = upstream.is_trusted(location.registry)
+        return request, BlobLookup(self.context, location, location.digest, request.scope, is_listed=is_listed)
+
+    def part(
+        self, location: BlobInRegistry | ManifestInRegistry
+    ) -> tuple[AccessRequest[Any], BlobLookup | ManifestLookup]:
+        """Return the access request and the lookup for a blob, or for a manifest that is requested by digest."""
+        return self.manifest(location) if isinstance(location, ManifestInRegistry) else self.blob(location)
 
     def file(self, location: FileAtUrl) -> tuple[AccessRequest[ResolvedFile], FileLookup]:
         """Return the access request and the lookup for a URL that upstream must resolve to a version."""
         client = Identity(location.authorization, self._signature(location.url), headers=location.headers)
         request: AccessRequest[ResolvedFile] = AccessRequest(
             location=replace(location, authorization=None, headers=()),
-            scope=Name.of_file_scope(canonical_url(location.url)),
+            scope=Name.of_scope(canonical_url(location.url)),
             parent=self.repositories.of_url(location.url),
             client=client,
             identities=[client],
@@ -87,22 +101,19 @@ class Requests:
         return urlsplit(url).query if self.policy.checks_each_signature else ANY_SIGNATURE
 
     def _by_digest(self, location: Requested, digest_version: ContentVersion[T]) -> AccessRequest[T]:
-        upstream = self.context.upstream
         if isinstance(location, FileAtUrl):
             # The digest says which bytes are meant, so any query can only be a signature.
             without_query, _, query = location.url.partition("?")
             client = Identity(location.authorization, query or None)
             identities = [client] if query else [ANONYMOUS, client]
-            scope = Name.of_file_scope(without_query)
+            scope = Name.of_scope(without_query)
             parent = self.repositories.of_url(location.url)
-            is_trusted = is_at_registry(location.url, registry_hosts=upstream.registry_hosts)
         else:
             self.check_registry(location.registry)
             client = Identity(location.authorization)
             identities = [ANONYMOUS, client]
             scope = scope_of(location)
             parent = None
-            is_trusted = upstream.is_trusted(location.registry)
         return AccessRequest(
             location=replace(location, authorization=None),
             scope=scope,
@@ -110,10 +121,11 @@ class Requests:
             client=client,
             identities=list(dict.fromkeys(identities)),
             digest_version=digest_version,
-            is_trusted=is_trusted,
         )
 
 
-def in_repository(image: ManifestInRegistry, identity: Identity) -> AccessRequest[None]:
+def in_repository(image: ManifestInRegistry, identity: Identity) -> AccessRequest[Any]:
     """Return an access request by `identity` for an image's whole repository, and not for a manifest or blob."""
-    return AccessRequest(location=image, scope=scope_of(image), client=identity, identities=[identity])
+    return AccessRequest(
+        location=replace(image, authorization=None), scope=scope_of(image), client=identity, identities=[identity]
+    )

@@ -1,40 +1,35 @@
 """Resolves a tag to the digest of its manifest, or to a stale digest if the registry fails.
 
-Resolving a tag authorizes nothing. The manifest must still pass the authorizer.
+The request for a tag begins a pull, and the registry's response is the client's verdict. A stale digest authorizes
+nothing: its manifest must still pass the authorizer.
 """
 
+from collections.abc import Mapping
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from enum import Enum, auto
 from functools import partial
+from typing import Any
 
+from app.access.checks.authorizer import with_node_credential
+from app.access.checks.lookups import AtRegistry
 from app.access.checks.requests import Requests, in_repository
-from app.access.formats import DenialExtent
 from app.access.outages import SILENT_IMAGE_SECONDS, Fallback, NoUsableResponse, OutageDetector, PullStep
-from app.access.repositories import scope_of
-from app.access.request import ContentVersion, KeptTag
-from app.access.rules.decision import ANONYMOUS, Identity, extent_of
+from app.access.request import AccessRequest, ContentVersion, KeptTag, UpstreamLookup
+from app.access.rules.decision import ANONYMOUS, Denied, Identity, is_refusal, outcome_of
+from app.access.rules.facts import Outcome
+from app.content.key import ContentKey
 from app.content.keyed_hash import KeyedHash
-from app.content.location import ManifestInRegistry
+from app.content.location import Login, ManifestInRegistry
 from app.content.names import Name, Resolution
 from app.content.requester import Requester
-from app.content.source import ManifestStat, NoCollapser
-from app.errors import (
-    ContentUnknown,
-    NodeNotLoggedIn,
-    PeerdError,
-    SourceLied,
-    UpstreamBlocked,
-    UpstreamDenied,
-    UpstreamDown,
-    UpstreamRejected,
-    UpstreamUnavailable,
-)
+from app.content.source import NoCollapser
+from app.errors import ContentUnknown, PeerdError, SourceLied, UpstreamDenied, UpstreamDown
 from app.resolver.manifests import by_digest
-from app.response_date import ResponseDate
 
 
 class Staleness(Enum):
-    """Under which conditions a client accepts a stale tag, which is one that is older than `--tag-ttl`."""
+    """Under which conditions a client accepts a stale tag: one that the registry has not just resolved."""
 
     NEVER = auto()
     """The client needs the current tag. This is for the node itself, as when it checks kept content."""
@@ -68,6 +63,39 @@ class ResolvedTag:
     failure: PeerdError | None = None
 
 
+class TagLookup(AtRegistry[ManifestInRegistry, Resolution]):
+    """The lookup for a tag."""
+
+    def __init__(self, requests: Requests, tag: ManifestInRegistry) -> None:
+        super().__init__(requests.context, tag)
+        self._requests = requests
+
+    async def ask(self, identity: Identity, login: Login) -> ContentVersion[Resolution]:
+        """Resolve the tag with `identity`. Raises if the request fails."""
+        node = await self.node_identity()
+        found = await self._context.manifests.resolve(
+            self._asked(identity, login),
+            None if self._requests.policy.shares_results else NoCollapser(),
+            as_node=identity.is_node,
+            shows_deletion=identity == (node or ANONYMOUS),
+        )
+        if found.digest is None:
+            raise ContentUnknown(f"{self._location} was resolved without a digest")
+        response_date = self._context.blob_finder.resolver.response_date(found)
+        return ContentVersion(ContentKey.of_digest(found.digest), found, found.size, response_date)
+
+    def by_digest(self, version: ContentVersion[Resolution]) -> tuple[AccessRequest[Any], UpstreamLookup[Any]]:
+        """See `UpstreamLookup`. The tag is left out, because anonymous requests may get another image under it."""
+        return self._requests.manifest(replace(self._location, reference=version.details.digest or ""))
+
+    def error_for(self, client: Identity, errors: Mapping[Identity, PeerdError]) -> PeerdError:
+        """Prefer what the node credential has got, which shows whether the tag is gone, to the client's denial."""
+        of_node = next((error for identity, error in errors.items() if identity.is_node), None)
+        if of_node is None or (client != ANONYMOUS and isinstance(of_node, UpstreamDenied)):
+            return errors[client]
+        return of_node
+
+
 class Tags:
     """Resolves tags at upstream, or from what the cluster remembers if upstream gives no usable response."""
 
@@ -84,7 +112,7 @@ class Tags:
 
         Otherwise upstream's error is raised.
         """
-        request = self._hash.of(repr((str(tag), tag.authorization)))
+        request = self._hash.of(repr((str(tag), tag.authorization, tag.can_log_in)))
         ask = partial(self._current, tag, staleness)
         step = PullStep(self._authorizer.pull_of(tag), is_first=True)
         return await self._outages.result_or_fallback(request, tag, ask, partial(self._fallback, tag, staleness), step)
@@ -92,73 +120,47 @@ class Tags:
     # Asking upstream
 
     async def _current(self, tag: ManifestInRegistry, staleness: Staleness) -> ResolvedTag:
-        # Do not repeat a cached 404 for a kept repository. It would send this client to the registry, which may have
-        # stopped responding since.
-        asks_anew = staleness is Staleness.IF_KEPT and scope_of(tag) in self._authorizer.kept.scopes()
         try:
-            return ResolvedTag(await self._ask(replace(tag, asks_anew=asks_anew)))
+            return ResolvedTag(await self._ask(tag))
         except ContentUnknown as error:
             if not staleness.is_last_resort or (kept := await self._kept(tag)) is None:
                 raise
             return ResolvedTag(kept.resolution, error)
-        except SourceLied as error:
-            if staleness is Staleness.NEVER or (kept := await self._kept(tag)) is None:
-                raise NoUsableResponse(error, is_outage=False) from None
-            return ResolvedTag(await self._newest(tag, kept), error)
-        except (UpstreamUnavailable, UpstreamBlocked) as error:
-            raise NoUsableResponse(error, is_outage=isinstance(error, UpstreamDown)) from None
+        except NoUsableResponse as failure:
+            cause = failure.error
+            if isinstance(cause, SourceLied) and staleness is not Staleness.NEVER and (kept := await self._kept(tag)):
+                return ResolvedTag(await self._newest(tag, kept), cause)
+            raise NoUsableResponse(cause, is_outage=isinstance(cause, UpstreamDown)) from None
 
     async def _ask(self, tag: ManifestInRegistry) -> Resolution:
-        """Resolve a tag at upstream or through peers. If upstream denies the request, record that and raise."""
-        scope = scope_of(tag)
-        cluster_records = self._authorizer.cluster_records
-        # Do not ask peers about a private repository if the node has no credential. They would be denied too, and
-        # registries count the 401s of each address.
-        is_private = cluster_records.record(scope).is_refused and await self._context.upstream.node_secret(tag) is None
-        watched = replace(tag, on_denial=partial(self._deny, tag, Identity(tag.authorization)))
+        lookup = TagLookup(self._requests, tag)
+        request: AccessRequest[Resolution] = replace(in_repository(tag, Identity(tag.authorization)), begins_pull=True)
         try:
-            return await self._manifests.resolve(watched, NoCollapser() if is_private else None)
-        except UpstreamBlocked:
-            raise
-        except (UpstreamDenied, UpstreamRejected, ContentUnknown, SourceLied) as error:
-            if tag.authorization is None and isinstance(error, UpstreamDenied):
-                cluster_records.record_anonymous_denial(scope, error)
-            if self._manifests.pull_through:
-                await self._record_denial(tag, error)
+            return (await self._authorizer.ask(await with_node_credential(request, lookup), lookup)).details
+        except (PeerdError, NoUsableResponse) as failure:
+            error = failure.error if isinstance(failure, NoUsableResponse) else failure
+            if isinstance(error, SourceLied) or (is_refusal(error) and outcome_of(error) is not Outcome.DENIED):
+                await self._ask_for_last_manifest(tag)
             raise
 
-    async def _record_denial(self, tag: ManifestInRegistry, error: PeerdError) -> None:
-        """Record that upstream has denied the credentials that were sent in a request for a tag.
-
-        Both the client's credential and the node credential count as sent, because the node tries its own credential if
-        the client has none or is denied.
-        """
-        node = None if isinstance(error, NodeNotLoggedIn) else await self._context.node_identity(tag)
-        identities = (Identity(tag.authorization), node)
-        credentials = [one for one in identities if one is not None and one != ANONYMOUS]
-        if extent_of(error) is DenialExtent.SCOPE:
-            for identity in credentials:
-                await self._deny(tag, identity, error.response_date)
-        # Perhaps only the tag was deleted. Grants are for manifests, so an access check for the tag's last manifest
-        # decides.
-        elif credentials and (known := await self._manifests.last_seen(tag)):
-            request, manifest = self._requests.manifest(replace(tag, reference=known.digest or ""))
-            await self._authorizer.checks.ask_again(request, manifest, credentials[0])
-
-    async def _deny(
-        self, tag: ManifestInRegistry, identity: Identity, response_date: ResponseDate | None = None
-    ) -> None:
-        await self._authorizer.checks.deny(in_repository(tag, identity), identity, response_date or ResponseDate.now())
+    async def _ask_for_last_manifest(self, tag: ManifestInRegistry) -> None:
+        """Find out whether a refusal is about the tag alone, or about the image that the tag has last referred to."""
+        if self._manifests.pull_through and (known := await self._manifests.last_seen(tag)):
+            request, lookup = self._requests.manifest(replace(tag, reference=known.digest or "", can_log_in=False))
+            request = replace(request, identities=[request.client], begins_pull=True)
+            with suppress(PeerdError, NoUsableResponse):
+                await self._authorizer.ask(await with_node_credential(request, lookup), lookup)
 
     # Stale tags
 
-    async def _fallback(self, tag: ManifestInRegistry, staleness: Staleness) -> Fallback[ResolvedTag] | None:
+    async def _fallback(self, tag: ManifestInRegistry, staleness: Staleness) -> Fallback[ResolvedTag] | Denied | None:
         kept = None if staleness is Staleness.NEVER else await self._kept(tag)
         is_kept = kept is not None and kept.was_named
         if not (staleness.is_last_resort or is_kept):
             return None
         if (known := await (self._newest(tag, kept) if kept else self._last_known(tag))) is None:
-            return None
+            is_imported = tag.requester is Requester.NODE and await self._manifests.is_imported(tag)
+            return Denied.IMPORT if is_imported else None
 
         async def serve(reason: PeerdError) -> ResolvedTag:
             return ResolvedTag(known, reason)
@@ -166,7 +168,7 @@ class Tags:
         # Other clients need a real outage, because after a 429 the node's runtime may still get the current tag with
         # its own login.
         is_any_failure_enough = staleness is Staleness.ALWAYS or (kept is not None and tag.requester is Requester.POD)
-        return Fallback(serve, not is_any_failure_enough, SILENT_IMAGE_SECONDS, is_reusable=False, is_kept=is_kept)
+        return Fallback(serve, SILENT_IMAGE_SECONDS, not is_any_failure_enough, is_reusable=False, is_kept=is_kept)
 
     async def _kept(self, tag: ManifestInRegistry) -> KeptTag | None:
         return await self._authorizer.kept_version(Name.of_tag(tag.registry, tag.repository, str(tag.reference)))
@@ -191,9 +193,11 @@ class Tags:
         if found.digest is None:
             return False
         request, manifest = self._requests.manifest(by_digest(tag, found.digest))
-        if not (parts := self._authorizer.cluster_records.parts_in_containerd(found.digest, request.scope)):
+        listing = self._authorizer.facts.local.images_with(found.digest)
+        images = (image for scope, image in listing if scope == request.scope and found.digest in image.blobs)
+        if not (parts := {ContentKey.of_digest(part) for image in images for part in image.blobs}):
             return False
-        version: ContentVersion[ManifestStat | None] = ContentVersion(manifest.key, None)
+        version: ContentVersion[Any] = ContentVersion(manifest.key, None)
         for identity in filter(None, (*request.identities, await manifest.node_identity())):
             if await self._authorizer.fallbacks.may_read(request, identity, version, parts):
                 return True

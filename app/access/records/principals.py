@@ -1,22 +1,37 @@
-"""Computes principals: the hashes by which access records know an identity within a repository or URL.
+"""Computes principals: the hashes by which facts know an identity within a repository or URL.
 
-Records contain only these hashes, so that no credential is stored or sent to peers.
+Facts contain only these hashes, so that no credential is stored or sent to peers. No migration could convert them.
 """
 
+import hashlib
 from functools import partial
-from typing import Any
+from typing import Any, Final
 
 from cachetools import LRUCache
 
-from app.access.formats import node_in, principal_in
 from app.access.request import AccessRequest
-from app.access.rules.decision import Identity, Principals
+from app.access.rules.decision import ANONYMOUS, Identity, Principals
+from app.access.rules.facts import PUBLIC
 from app.content.names import Name
+from app.content.pull_token import unwrapped
 from app.resolver.fingerprints import Fingerprints
+from app.upstream import Credential
 
-PASSWORDS_MAX = 4096
-"""For how many repositories a node remembers the hashes of its current and previous password. The limit bounds the
-memory that requests for many repositories can use."""
+REPOSITORIES_MAX = 4096
+"""For how many repositories a node remembers the hashes of its current and previous password."""
+
+_NODE_USER: Final = "node"
+TOKEN_USER: Final = "pull"  # noqa: S105 -- not a password
+"""The `Verdict.user` of a registry's tokens. They last for one pull, so they should displace only each other."""
+
+
+def principal_in(scope: Name, fingerprint: str | None, signature: str | None = None) -> str:
+    """Return the principal of a credential or a signature within a repository or URL.
+
+    `fingerprint` is a slow hash of the credential, which makes guessing expensive. `signature` is the query of a signed
+    URL, and is too long to be guessed.
+    """
+    return hashlib.sha256(repr((scope.identity, fingerprint, signature)).encode()).hexdigest()[:32]
 
 
 class PrincipalNames:
@@ -24,16 +39,18 @@ class PrincipalNames:
 
     def __init__(self, fingerprints: Fingerprints) -> None:
         self._fingerprints = fingerprints
-        self._passwords: LRUCache[Name, tuple[str, ...]] = LRUCache(PASSWORDS_MAX)
+        self._passwords: LRUCache[Name, tuple[str, ...]] = LRUCache(REPOSITORIES_MAX)
 
-    async def of(self, request: AccessRequest[Any], identity: Identity, *, is_accepted: bool) -> Principals:
+    async def of(self, request: AccessRequest[Any], identity: Identity, *, is_accepted: bool = False) -> Principals:
         """Return the principals of an identity for a request.
 
         `is_accepted` says whether upstream has accepted the credential. Hashing is slow, and clients can make up any
         number of credentials. So unaccepted credentials are hashed in a separate queue, where they do not delay the
         accepted ones.
         """
-        scope = request.scope
+        scope, parent = request.scope, request.parent
+        if identity == ANONYMOUS:
+            return Principals(PUBLIC, parent=None if parent is None or parent.may_stay_public else PUBLIC)
         if (credential := identity.credential) is None:
             return Principals(principal_in(scope, None, identity.signature))
         is_accepted = is_accepted or identity.is_node
@@ -42,13 +59,15 @@ class PrincipalNames:
         )
         presented = principal_in(scope, await fingerprint_at(request.location.host), identity.signature)
         if identity.is_own_node_credential:
-            former = tuple(one for one in self.passwords(scope) if one != presented)[:1]
+            former = tuple(one for one in self._passwords.get(scope, ()) if one != presented)[:1]
             self._passwords[scope] = (presented, *former)
-            return Principals(presented, node=(node_in(scope),), former=former)
-        if (parent := request.parent) is None:
-            return Principals(presented)
-        return Principals(presented, parent=(principal_in(parent.scope, await fingerprint_at(parent.host)),))
+            return Principals(presented, _NODE_USER, is_node=True, former=former)
+        in_parent = None if parent is None else principal_in(parent.scope, await fingerprint_at(parent.host))
+        return Principals(presented, _user_of(request, identity), parent=in_parent)
 
-    def passwords(self, scope: Name) -> tuple[str, ...]:
-        """Return the principals of this node's last two passwords in a scope, the current one first."""
-        return self._passwords.get(scope, ())
+
+def _user_of(request: AccessRequest[Any], identity: Identity) -> str:
+    """Return a hash of the user name of a password. It is too short to reveal the name, which may be a secret too."""
+    if (credential := Credential.from_basic(unwrapped(identity.authorization))) is None:
+        return TOKEN_USER if request.is_in_registry else ""
+    return hashlib.sha256(repr((request.scope.identity, credential.username)).encode()).hexdigest()[:4]

@@ -1,26 +1,30 @@
-"""Decides whether a client may read some content while upstream gives no usable response.
+"""The rule: a client gets content through a scope if it is allowed there, and the scope contains that content.
 
-The caller gathers all that the cluster has recorded into a `Knowledge`, and `decide` returns the verdict. A grant is
-the record that upstream has authorized an identity. A scope is a repository or a URL, and a principal is the hash of an
-identity within a scope.
+`grant` applies the rule to the facts about one scope. `decide` adds the exceptions that hold while upstream gives no
+usable response.
 """
 
 import math
-from collections.abc import Container, Iterable
 from dataclasses import dataclass, field, replace
-from enum import Enum, StrEnum, auto
-from itertools import filterfalse
+from enum import StrEnum
 from typing import Final
 
-from app.access.formats import AccessReport, DenialExtent, confirmed_in, mark_of, pod_line, pod_with, principal_in
-from app.access.rules.access_list import AccessList
+from app.access.rules.facts import (
+    ALLOWING,
+    DENYING,
+    IMPORTER,
+    PUBLIC,
+    SOME_CREDENTIAL,
+    THIS_NODE,
+    Contains,
+    Facts,
+    Outcome,
+    Verdict,
+)
 from app.content.file_headers import Fields, credential_of
-from app.content.key import ContentKey
-from app.content.names import Name
 from app.content.pull_token import unwrapped
-from app.content.requester import Requester
 from app.content.signature_expiry import expires_at
-from app.errors import ContentUnknown, PeerdError, UpstreamDenied
+from app.errors import ContentUnknown, PeerdError, UpstreamBlocked, UpstreamDenied, UpstreamRejected
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,15 +73,10 @@ class Identity:
     def is_own_node_credential(self) -> bool:
         """Whether this is the node's own credential for this registry.
 
-        Grants for this credential are also recorded for the node itself (`node_in`), so that the node still has access
-        after its password changes.
+        Grants for this credential are also recorded for the node itself (`THIS_NODE`), so that the node still has
+        access after its password changes.
         """
         return self.is_node and not self.is_for_other_hosts
-
-    @property
-    def is_bearer(self) -> bool:
-        """Whether the client presents a bearer token, other than peerd's own wrapper around a password."""
-        return (unwrapped(self.authorization) or "").lower().startswith("bearer ")
 
     @property
     def authorization(self) -> str | None:
@@ -88,125 +87,74 @@ class Identity:
 ANONYMOUS: Final = Identity()
 
 
-class Visibility(Enum):
-    """Whether a version is already known to be public or private, without a look at the access records."""
-
-    PUBLIC = auto()
-    PRIVATE = auto()
-    UNKNOWN = auto()
-    IN_DENIED_REPOSITORY = auto()
-    """The content was public, but the hub has since denied an anonymous request for another file of its repository."""
-
-
-class LastFailure(Enum):
-    """How the last identical request for a file or a model has failed at upstream."""
-
-    DENIED = auto()
-    """Upstream responded with a denial other than "not found"."""
-    MISSING = auto()
-    """Upstream responded with 404, and that response is newer than the version that would be served."""
-    MISSING_EARLIER = auto()
-    """Upstream responded with 404, but the version that would be served may be newer than that response."""
-
-
 @dataclass(frozen=True, slots=True)
 class Principals:
-    """The hashes under which the records know one identity, for one request.
+    """The names under which the facts know one identity, for one request.
 
     Attributes:
         presented: the principal of the identity's credential and signature, in the request's scope.
-        node: the principal of this node itself, if the identity is the node credential.
-        former: the principal of the node's previous password, if the identity is the node credential. For a while after
-            a password change, the replicas know only the previous password.
-        parent: the principal of the credential in the parent repository, if the request is for a URL that belongs to a
-            repository.
+        user: for a password, a short hash of the user name.
+        is_node: whether the identity is the node credential, so that the facts about `THIS_NODE` apply too.
+        former: the principal of the node's previous password. For a while after a change, holders know only that one.
+        parent: the principal in the parent repository, if the request is for a URL that belongs to one.
     """
 
     presented: str
-    node: tuple[str, ...] = ()
+    user: str = ""
+    is_node: bool = False
     former: tuple[str, ...] = ()
-    parent: tuple[str, ...] = ()
+    parent: str | None = None
 
     @property
     def current(self) -> tuple[str, ...]:
-        """The identity's own principals, without `former` and `parent`. New grants are recorded under these."""
-        return self.presented, *self.node
-
-    @property
-    def for_grants(self) -> tuple[str, ...]:
-        """The principals to look up for grants. A grant for any of them authorizes this identity."""
-        return *self.current, *self.former
-
-    @property
-    def for_denials(self) -> tuple[str, ...]:
-        """The principals to look up for denials. A denial of any of them applies to this identity."""
-        return *self.current, *self.parent
-
-    def by_scope(self, scopes: Iterable[Name]) -> list[tuple[Name, str]]:
-        """Pair each of the request's scopes with the principal that this identity has in that scope."""
-        return list(zip(scopes, (self.presented, *self.parent), strict=False))
+        """The principals for which upstream's responses are recorded."""
+        return (self.presented, THIS_NODE) if self.is_node else (self.presented,)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Knowledge:
-    """Everything that `decide` considers about one version of some content within a scope.
+    """Everything that `decide` considers about one version of some content.
 
     Attributes:
-        report: the merged access records of this node and of the peers that it has asked.
-        access_list: the merged access lists of the request's scopes. Only kept scopes have such lists.
-        marks: the denials that this node has seen itself (`formats.mark_of`).
-        is_by_digest: whether the content was requested by digest. Once such content is public, it stays public, whereas
-            a file or a model is public only until upstream denies an anonymous request for it.
-        is_deleted: whether upstream has deleted the content, so that a 404 for it does not count as a denial.
-        is_unrestricted_by_policy: whether every client may read the content during an outage, because of
-            `--consent cluster`.
-        is_ready: whether the content is kept, and has passed the last check of each replica.
-        needs_grant: turns off the rule that all clients may read an imported image. A dry run sets this while upstream
-            is up, so that the node gets real grants for the image.
-        last_failure: how the last identical request has failed at upstream; None if it has not failed.
+        content: its `content_id`.
+        facts: what nodes know about the request's scope.
+        of_parent: what they know about the repository to which the requested URL belongs.
+        is_kept: whether a holder keeps the content.
+        is_public: whether the version is known to be a response to an anonymous request, without a fact.
+        is_deleted: whether upstream has deleted this part of a kept image, so that a 404 for it was no denial.
+        is_ready: whether this is a kept file that has passed each holder's last check. The holders then decide
+            whether it is gone, and not the 404 that an anonymous client has got.
+        shares_imports: whether every client may read the content if it belongs to an imported image.
+        is_unrestricted_by_policy: whether every client may read the content, because of `--consent cluster`.
     """
 
-    key: ContentKey
-    scope: Name
-    report: AccessReport = field(default_factory=AccessReport)
-    access_list: AccessList = field(default_factory=AccessList)
-    marks: Container[str] = ()
-    visibility: Visibility = Visibility.UNKNOWN
-    is_by_digest: bool = True
+    content: str
+    facts: Facts
+    of_parent: Facts = field(default_factory=Facts)
+    is_kept: bool = False
+    is_public: bool = False
     is_deleted: bool = False
-    is_unrestricted_by_policy: bool = False
     is_ready: bool = False
-    needs_grant: bool = False
-    last_failure: LastFailure | None = None
-
-    @property
-    def has_grants(self) -> bool:
-        """Whether there is any grant or access list.
-
-        Without either, no credential can be allowed, so the caller can skip the slow hashing of the credential.
-        """
-        return bool(self.report.content.grants or self.report.scope.grants or self.access_list)
+    shares_imports: bool = False
+    is_unrestricted_by_policy: bool = False
 
 
 @dataclass(frozen=True, slots=True)
 class Allowed:
-    """The verdict that a client may read the content without a response from upstream.
+    """The decision that a client may read the content without a response from upstream.
 
     Attributes:
-        size: the size in bytes that the content must have; None for any size.
+        proof: the fact that the scope contains the content; None if the decision needs no such fact.
         needs_outage: whether the content may be served only if upstream is down, as when it accepts no connection or
             responds with a 5xx. A 429 or a slow response is not enough, because a client can cause both.
-        is_by_policy: whether the only reason is `--consent cluster` (`Knowledge.is_unrestricted_by_policy`). No grant
-            may then be recorded, because the grant would still count after a change to a stricter mode.
     """
 
-    size: int | None = None
+    proof: Contains | None = None
     needs_outage: bool = False
-    is_by_policy: bool = False
 
 
 class Denied(StrEnum):
-    """The verdict that a client may not read the content, with the reason.
+    """The decision that a client may not read the content, with the reason.
 
     Clients see these texts. `UNKNOWN` is used both for content that the client may not read and for content that no
     node has, so that the text does not reveal what is cached.
@@ -217,108 +165,84 @@ class Denied(StrEnum):
     ANONYMOUS = "upstream has refused an anonymous request for it"
     EXPIRED = "the URL's signature has expired"
     STALE = "the file's Cache-Control forbids a stale response, and the file is not on the keep list"
-
-
-Verdict = Allowed | Denied
-
-
-def decide(known: Knowledge, requester: Requester, client: Principals | None) -> Verdict:
-    """Return whether a client may read content without a response from upstream.
-
-    `client` is None for an anonymous client.
-    """
-    if _is_barred_by_last_failure(known, client):
-        return Denied.UNKNOWN
-    if requester is Requester.POD and not _was_given_to_pod(known, client):
-        return Denied.UNKNOWN
-    return _for_anybody(known) if client is None else _for_credential(known, client)
-
-
-def _is_barred_by_last_failure(known: Knowledge, client: Principals | None) -> bool:
-    """Return whether the failure of the last identical request forbids serving the content.
-
-    - For a client with a credential, every failure forbids serving, because even a 404 may be a denial.
-    - For an anonymous client, a denial forbids serving.
-    - For an anonymous client, a 404 forbids serving if the 404 is newer than the cached version. The exception is a
-      kept file that has passed the last check of each node that keeps it (`known.is_ready`). Those nodes decide whether
-      the file is gone.
-    """
-    if client is not None:
-        return known.last_failure is not None
-    return known.last_failure is LastFailure.DENIED or (
-        known.last_failure is LastFailure.MISSING and not known.is_ready
+    IMPORT = (
+        "a node has imported an image with this name, but peerd shares an import only with --air-gapped "
+        "(peerd.upstream.airGapped), or if the image is on the keep list (peerd.keep)"
     )
 
 
-def _was_given_to_pod(known: Knowledge, client: Principals | None) -> bool:
-    """Return whether upstream has served this exact content to a pod with the client's identity."""
-    principal = principal_in(known.scope) if client is None else client.presented
-    if known.report.is_in_kept_scope and known.access_list.has_in_force(pod_line(principal, known.key)):
-        return True
-    return known.report.content.grants_to(pod_with(principal))
+Decision = Allowed | Denied
 
 
-def _for_anybody(known: Knowledge) -> Verdict:
-    """Return the verdict for a client without a credential."""
-    report = known.report
-    is_anonymous_denied = known.visibility is Visibility.IN_DENIED_REPOSITORY or (
-        report.scope.is_refused and not known.is_by_digest
-    )
-    if not is_anonymous_denied:
-        principal = report.content.anonymous_in(known.scope)
-        if principal is not None and not known.access_list.denies(principal):
-            return Allowed(report.content.size_for(principal))
-        if known.visibility is Visibility.PUBLIC:
-            return Allowed()
-    may_be_imported = known.key.names_digest and known.visibility is Visibility.UNKNOWN
-    if may_be_imported and report.is_unrestricted_in(known.scope) and not known.needs_grant:
-        return Allowed(needs_outage=True)
-    if known.is_unrestricted_by_policy:
-        return Allowed(needs_outage=True, is_by_policy=True)
-    return Denied.ANONYMOUS if is_anonymous_denied else Denied.UNKNOWN
+def grant(facts: Facts, content: str, client: Principals) -> Contains | None:
+    """Return the newest proof that a scope contains the content for a client that is allowed there, or None.
 
-
-def _for_credential(known: Knowledge, client: Principals) -> Verdict:
-    """Return the verdict for a client with a credential or a signature.
-
-    The client must not be denied, and two things must be known: that the client may read the scope, and that the
-    content belongs to the scope. A grant for the content itself shows both.
+    A principal may read what upstream has shown to it, or to anonymous requests. A member may read all of the scope.
     """
-    if _is_denied(known, client):
-        return Denied.CREDENTIAL
-    report = known.report
-    confirmed = report.confirmation(known.scope).grants if known.is_by_digest else {}
-    is_in_scope = bool(confirmed) or report.is_in_kept_scope
-    for principal in filterfalse(known.access_list.denies, client.for_grants):
-        if report.content.grants_to(principal):
-            return Allowed(report.content.size_for(principal))
-        if is_in_scope and (report.scope.grants_to(principal) or known.access_list.accepts(principal)):
-            return Allowed(confirmed.get(confirmed_in(known.scope)))
-    return Denied.UNKNOWN
+    viewers = set()
+    for principal in filter(facts.allows, (*client.current, *client.former)):
+        viewers |= {principal, PUBLIC, SOME_CREDENTIAL} if facts.is_member(principal) else {principal, PUBLIC}
+    return max(filter(None, (facts.shown(content, one) for one in viewers)), key=lambda one: one.date, default=None)
 
 
-def _is_denied(known: Knowledge, client: Principals) -> bool:
-    if any(map(known.access_list.denies, client.for_denials)):
+def decide(known: Knowledge, client: Principals, *, is_pod: bool = False) -> Decision:
+    """Return whether a client may read content without a response from upstream."""
+    facts, content = known.facts, known.content
+    is_anonymous = client.presented == PUBLIC
+    if is_pod and facts.shown(content, client.presented, to_pod=True) is None:
+        return Denied.UNKNOWN  # The node may reach hosts that pods may not, and may send a client certificate.
+    if is_denied(known, client):
+        denied = Denied.ANONYMOUS if is_anonymous else Denied.CREDENTIAL
+    elif (proof := grant(facts, content, client)) or (
+        client.parent is not None and (proof := grant(known.of_parent, content, Principals(client.parent)))
+    ):
+        return Allowed(proof)
+    elif known.is_public and is_anonymous:
+        return Allowed()
+    elif known.shares_imports and (proof := facts.shown(content, IMPORTER)) and _may_read_imports(facts, client):
+        return Allowed(proof, needs_outage=is_anonymous)
+    else:
+        denied = Denied.UNKNOWN
+    return Allowed(needs_outage=True) if known.is_unrestricted_by_policy and is_anonymous else denied
+
+
+def _may_read_imports(facts: Facts, client: Principals) -> bool:
+    return not facts.is_private if client.presented == PUBLIC else any(map(facts.is_member, client.current))
+
+
+def is_denied(known: Knowledge, client: Principals) -> bool:
+    """Return whether upstream's newest response to a client, about the scope or about the content, was a refusal."""
+    facts = known.facts
+    parent, of_parent = client.parent or "", known.of_parent
+    if of_parent.denies(parent) and of_parent.date(parent, DENYING) >= facts.date(client.presented, ALLOWING):
         return True
-    # A 404 for the node credential counts as a deletion if the content is kept. A replica would conclude the same from
-    # its own 404, but an outage may have begun before the replica could ask.
-    is_deleted = known.is_deleted or (bool(client.node) and known.report.is_kept)
-    extents = set(DenialExtent) - {DenialExtent.CONTENT_UNLESS_DELETED} if is_deleted else DenialExtent
-    return any(mark_of(one, extent, known.key) in known.marks for one in client.for_denials for extent in extents)
+    # A holder would take a 404 for the node credential for a deletion, but an outage may have begun before it could
+    # ask.
+    is_excused = (
+        known.is_deleted or (client.is_node and known.is_kept) or (client.presented == PUBLIC and known.is_ready)
+    )
+    refusing = {Outcome.REFUSED} if is_excused else {Outcome.REFUSED, Outcome.MISSING}
+    for principal in client.current:
+        if facts.denies(principal) or facts.date(principal, refusing) > facts.date(principal, ALLOWING):
+            return True
+        shown = facts.shown(known.content, principal)
+        refusals = (one for one in facts.about(known.content) if isinstance(one, Verdict) and one.outcome in refusing)
+        if any(one.principal == principal and (shown is None or one.date >= shown.date) for one in refusals):
+            return True
+    return False
 
 
-def extent_of(error: PeerdError, *, is_at_upstream: bool = False) -> DenialExtent:
-    """Return whether `error` denies a credential the whole scope, or only the requested content.
+def is_refusal(error: PeerdError) -> bool:
+    """Return whether an error is upstream's own word on a request, and not a failure to respond."""
+    is_about_request = isinstance(error, UpstreamDenied | UpstreamRejected | ContentUnknown)
+    return is_about_request and not isinstance(error, UpstreamBlocked)
 
-    A 401, a 403 or a hub's 404 is about the credential, so it covers the whole repository or URL. Other errors cover
-    only the requested content, and a 404 may also mean that the content was deleted. `is_at_upstream` says that
-    upstream has just served the same content to a replica, which proves that the 404 was a denial.
+
+def outcome_of(error: PeerdError) -> Outcome:
+    """Return what an error of upstream says about the principal.
+
+    UpstreamDenied has status 404 only if it comes from a hub, where that 404 is known to be a denial.
     """
     if isinstance(error, ContentUnknown):
-        return DenialExtent.SCOPE if is_at_upstream else DenialExtent.CONTENT_UNLESS_DELETED
-    # UpstreamDenied has status 404 only if it comes from a hub, where that 404 is known to be a denial.
-    return (
-        DenialExtent.SCOPE
-        if isinstance(error, UpstreamDenied) and error.status in (401, 403, 404)
-        else DenialExtent.CONTENT
-    )
+        return Outcome.MISSING
+    return Outcome.DENIED if isinstance(error, UpstreamDenied) and error.status in (401, 403, 404) else Outcome.REFUSED

@@ -25,9 +25,9 @@ class AccessPolicy:
             tags during an outage.
         checks_each_signature: whether upstream must accept each signature of a URL. Otherwise all signatures count as
             the same identity.
-        shares_results: whether the authorizer may rely on the access checks of other authorizers, on this node or on
-            others.
-        uses_records: whether the stored access records apply during an outage. Otherwise only the recent checks in this
+        shares_results: whether the authorizer may rely on what other requests, on this node or on others, have shown a
+            scope to contain. Otherwise it asks upstream about each blob and manifest.
+        uses_records: whether the stored facts apply during an outage. Otherwise only the recent checks in this
             node's check cache apply.
         trusts_immutable: whether a public file with `Cache-Control: immutable` is served for its whole cache lifetime
             without another access check.
@@ -35,16 +35,18 @@ class AccessPolicy:
         accepts_any_host: whether a host that neither `--hosts` nor `--registry` lists may authorize a request by
             digest. Such a host could claim any digest, so its clients do not get private content that came from other
             hosts.
-        asks_anonymously_first: whether an anonymous request is tried before the client's credential. In a scope where
-            upstream has denied the last anonymous request, credentials are tried first regardless.
+        asks_anonymously_first: whether an anonymous request is tried before a credential, if both may be used. In a
+            scope where upstream has denied the last anonymous request, credentials are tried first regardless.
         cached_denials: the class of errors that are cached, so that a client's retry gets the same error without a
             request to upstream.
         repeat_seconds: how long such an error is cached. Clients retry at once, but new permissions should take effect
             soon.
         repeats_for_names: whether errors are also cached for requests by URL or model name, and not only for requests
             by digest.
-        records_denials: whether denials are recorded. This is off when a replica tests what a pod would get, and when
-            the node asks about layers that the client has not requested.
+        records_denials: whether denials are recorded. This is off when a holder tests what a pod would get.
+        shares_imports: whether images that were imported into containerd are shared even if they are not kept.
+        checks_each_pull: whether a pull by digest asks the registry however fresh the verdict is. `--consent-ttl` turns
+            this off.
         requester: whether the clients are local clients or pods; see `for_pods`.
     """
 
@@ -60,6 +62,8 @@ class AccessPolicy:
     repeat_seconds: float = 2.0
     repeats_for_names: bool = False
     records_denials: bool = True
+    shares_imports: bool = False
+    checks_each_pull: bool = True
     requester: Requester
 
     def for_pods(self) -> "AccessPolicy":

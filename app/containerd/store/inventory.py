@@ -155,6 +155,7 @@ class SharedImage:
         stored_at: when containerd stored one of the image's names, in seconds since the epoch.
         documents: the manifests and indexes among `blobs`.
         absent: the layers that the image lists, but that containerd has discarded or never downloaded.
+        labelled: the `blobs` that containerd has labelled with the image's host and with no other.
         from_host: the `blobs` that are known to have been downloaded from the image's registry.
         from_repository: the `blobs` that are known to have been downloaded from the image's repository.
     """
@@ -166,6 +167,7 @@ class SharedImage:
     stored_at: float = field(default=0.0, compare=False)
     documents: frozenset[Digest] = frozenset()
     absent: frozenset[Digest] = frozenset()
+    labelled: frozenset[Digest] = frozenset()
     from_host: frozenset[Digest] = frozenset()
     from_repository: frozenset[Digest] = frozenset()
 
@@ -188,33 +190,35 @@ class Inventory:
         tags: the digest of each `registry/repository:tag`.
         updated_at: when containerd stored each tag, in seconds since the epoch.
         images: the shared images of each repository. The key is `Name.of_scope("registry/repository")`.
+        not_pulled: the `tags` whose image containerd has not pulled from the tag's repository.
     """
 
     blobs: Mapping[Digest, SharedBlob] = field(default_factory=dict)
     tags: Mapping[str, Digest] = field(default_factory=dict)
     updated_at: Mapping[str, float] = field(default_factory=dict)
     images: Mapping[Name, Sequence[SharedImage]] = field(default_factory=dict)
+    not_pulled: frozenset[str] = frozenset()
 
-    def repositories(self) -> set[Name]:
-        """Return the names to advertise for the repositories that have shared images on this node.
+    def names(self) -> set[Name]:
+        """Return the names to advertise for the repositories and tags of the shared images on this node.
 
-        Each repository has one name. A repository with an image that was imported from a file has a second name, by
-        which peers find such images.
+        A repository with an image that was imported from a file has a second name, by which peers find such images.
         """
         imports = (scope for scope, images in self.images.items() if any(image.is_imported for image in images))
-        return {*self.images, *map(Name.of_imports, imports)}
+        return {*self.images, *map(Name.of_imports, imports), *self.resolutions()}
 
     def resolutions(self) -> dict[Name, Resolution]:
         """Return the digest, size and media type of each tag, for other nodes and the resolver.
 
-        Each tag appears under two keys: its ordinary `Name`, and `Name.of_pulled`. The second key is for looking up
-        which digest the tag has in containerd, even if the tag has moved in the registry since.
+        Anybody with access to containerd can set a tag, so these names are not those under which the registry's
+        responses are stored.
         """
         by_name = {}
         for tag, digest in self.tags.items():
             blob = self.blobs[digest]
-            by_name[_name(tag)] = Resolution(blob.size, digest, blob.media_type, seen_at=self.updated_at.get(tag, 0.0))
-        return by_name | {Name.of_pulled(name): found for name, found in by_name.items()}
+            name = (Name.of_imported if tag in self.not_pulled else Name.of_pulled)(_name(tag))
+            by_name[name] = Resolution(blob.size, digest, blob.media_type, seen_at=self.updated_at.get(tag, 0.0))
+        return by_name
 
 
 @dataclass(frozen=True, slots=True)
@@ -225,30 +229,31 @@ class Change:
     removed: tuple[Digest, ...] = ()
     tags_added: Mapping[str, Digest] = field(default_factory=dict)
     tags_removed: tuple[str, ...] = ()
-    repositories_added: tuple[Name, ...] = ()
-    repositories_removed: tuple[Name, ...] = ()
+    names_added: tuple[Name, ...] = ()
+    names_removed: tuple[Name, ...] = ()
 
     def __bool__(self) -> bool:
         return self != Change()
 
     def added_keys(self) -> list[str]:
         """Return the keys to advertise for the content that this node can serve from now on."""
-        return _keys((blob.digest for blob in self.added), self.tags_added, self.repositories_added)
+        return _keys((blob.digest for blob in self.added), self.names_added)
 
     def removed_keys(self) -> list[str]:
         """Return the keys to withdraw for the content that this node can no longer serve."""
-        return _keys(self.removed, self.tags_removed, self.repositories_removed)
+        return _keys(self.removed, self.names_removed)
 
 
 def difference(before: Inventory, after: Inventory) -> Change:
     """Return what was added and removed between the inventories `before` and `after`."""
+    names_before, names_after = before.names(), after.names()
     return Change(
         added=tuple(blob for digest, blob in after.blobs.items() if before.blobs.get(digest) != blob),
         removed=tuple(digest for digest in before.blobs if digest not in after.blobs),
         tags_added={tag: digest for tag, digest in after.tags.items() if before.tags.get(tag) != digest},
         tags_removed=tuple(tag for tag in before.tags if tag not in after.tags),
-        repositories_added=tuple(after.repositories() - before.repositories()),
-        repositories_removed=tuple(before.repositories() - after.repositories()),
+        names_added=tuple(names_after - names_before),
+        names_removed=tuple(names_before - names_after),
     )
 
 
@@ -274,6 +279,7 @@ async def take_inventory(
     blobs: dict[Digest, SharedBlob] = {}
     tags: dict[str, Digest] = {}
     updated_at: dict[str, float] = {}
+    not_pulled: set[str] = set()
     repositories: dict[Name, dict[Digest, SharedImage]] = {}
     imported = _imported_blobs(images, held)
     ambiguous = _hosts_with_several_ports(images)
@@ -299,13 +305,16 @@ async def take_inventory(
         if name.reference is not None:
             tags[name.reference] = root
             updated_at[name.reference] = image.updated_at
+            if image.is_preloaded or name.source not in held[root].sources:
+                not_pulled.add(name.reference)
         by_root = repositories.setdefault(Name.of_scope(f"{name.registry}/{name.repository}"), {})
         if root not in by_root or image.is_preloaded:
             source = name.source
             # A pull stores the manifest or index first. An older blob may have arrived without a source label, and then
             # got this pull's label without being downloaded.
-            stored_since = (one for one in found - imported if held[one].created_at >= held[root].created_at)
-            sources = {} if source.host in ambiguous else {digest: held[digest].sources for digest in stored_since}
+            stored_since = frozenset(one for one in found if held[one].created_at >= held[root].created_at)
+            sources = {} if source.host in ambiguous else {digest: held[digest].sources for digest in found - imported}
+            labelled = frozenset(one for one in sources if {host for host, _ in sources[one]} == {source.host})
             by_root[root] = SharedImage(
                 ManifestInRegistry(name.registry, name.repository, root, requester=Requester.NODE),
                 root,
@@ -314,10 +323,12 @@ async def take_inventory(
                 image.updated_at,
                 documents=frozenset(listed),
                 absent=frozenset(one.digest for some in listed.values() for one in some if not one.is_document) - found,
-                from_host=frozenset(one for one in sources if {host for host, _ in sources[one]} == {source.host}),
-                from_repository=frozenset(one for one in sources if sources[one] == {source}),
+                labelled=labelled,
+                from_host=labelled & stored_since,
+                from_repository=stored_since.intersection(one for one in sources if sources[one] == {source}),
             )
-    return Inventory(blobs, tags, updated_at, {scope: list(one.values()) for scope, one in repositories.items()})
+    by_scope = {scope: list(one.values()) for scope, one in repositories.items()}
+    return Inventory(blobs, tags, updated_at, by_scope, frozenset(not_pulled))
 
 
 def _is_imported(image: ImageRecord, held: Mapping[Digest, StoredBlob]) -> bool:
@@ -385,10 +396,9 @@ async def find_unmirrored(
     return sorted(found, key=lambda one: -one.size_bytes)[:_UNMIRRORED_MAX]
 
 
-def _keys(blobs: Iterable[Digest], tags: Iterable[str], repositories: Iterable[Name]) -> list[str]:
+def _keys(blobs: Iterable[Digest], names: Iterable[Name]) -> list[str]:
     keys = [advertised.whole(ContentKey.of_digest(digest)) for digest in blobs]
-    names = list(map(_name, tags))
-    return keys + [advertised.name(name.identity) for name in (*names, *map(Name.of_pulled, names), *repositories)]
+    return keys + [advertised.name(name.identity) for name in names]
 
 
 def _name(reference: str) -> Name:

@@ -284,10 +284,6 @@ class KeptList:
         """Return whether some replica has found that upstream does not provide a goal at the moment."""
         return bool(self.advertisements.nodes(AdvertisementKind.IRREPLACEABLE.about(goal.id)))
 
-    def anonymous_denied_on(self, scope: Name) -> frozenset[str]:
-        """Return the live nodes that deny a listed file or model to anonymous clients."""
-        return self.advertisements.nodes(AdvertisementKind.CLOSED.about(scope.identity))
-
     def is_first_replica(self, goal: Goal) -> bool:
         """Return whether this node comes first in `ranked` among the nodes with the same copy of a goal."""
         kept_copy = self.kept_copies.get(goal.id)

@@ -120,13 +120,6 @@ class KeptContent(ABC):
             return None
         return False
 
-    async def recheck_public(self) -> None:
-        """If upstream has denied an anonymous request for the content, repeat it to see if the content is public now.
-
-        Raises PeerdError if the request fails. By default this does nothing.
-        """
-        return
-
     async def _has_credential(self) -> bool:
         return False
 

@@ -1,7 +1,6 @@
 """Keeps a file at a URL. The version of a file is its content ID."""
 
 import time
-from contextlib import suppress
 from typing import Any
 
 from app.access.background.readiness import CheckedCopy, ClientGroup, ClientRole, DryRunClient
@@ -15,7 +14,7 @@ from app.content.names import Name, Resolution
 from app.content.reference import FileReference
 from app.content.requester import Requester
 from app.content.url_digest import digest_in_url
-from app.errors import PeerdError, SourceLied, UpstreamForbidden
+from app.errors import PeerdError, SourceLied
 from app.keep.formats import KeptCopy
 from app.keep.goal import Goal, GoalProgress
 from app.keep.kinds.base import KeepContext, KeptContent, check_kept
@@ -55,28 +54,6 @@ class KeptFile(KeptContent):
         )
         if is_page_for([kept], stat.media_type, stat.validator):
             raise SourceLied(f"upstream answers with a page for {location}")
-
-    async def recheck_public(self) -> None:
-        """Repeat a denied anonymous request for the file, to see whether the file is public now.
-
-        If pods may use the URL, the request is first repeated with a pod's permissions. The node may reach hosts that
-        pods may not, so the node's success would not show that pods can get the file.
-        """
-        request = self._request()
-        if request.digest_version is not None or request.client != ANONYMOUS:
-            return
-        if self._context.upstream.is_for_pods(request.location):
-            with suppress(UpstreamForbidden):  # The URL may redirect to a host that pods may not use.
-                await self._recheck_for(Requester.POD)
-        await self._recheck_for(Requester.NODE)
-
-    async def _recheck_for(self, requester: Requester) -> None:
-        location = self._location(requester)
-        request, _ = self._context.access.requests.file(location)
-        if self._context.access.authorizer.checks.was_denied(request):
-            await self._context.readiness.clients.online(
-                ClientRole(ClientGroup.EVERYBODY, requester=requester)
-            ).access.find(location)
 
     async def _has_credential(self) -> bool:
         return self._request().client != ANONYMOUS

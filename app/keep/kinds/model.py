@@ -69,11 +69,6 @@ class KeptModel(KeptContent):
         hub, tree = self._hub_and_tree()
         return await hub.source.commit(tree, await self._token())
 
-    async def recheck_public(self) -> None:
-        """If the hub has denied anonymous access to the model, ask again, because the model may be public by now."""
-        hub, tree = self._hub_and_tree()
-        await hub.recheck_public(tree)
-
     async def _has_credential(self) -> bool:
         return await self._token() is not None
 

@@ -30,7 +30,6 @@ from app.errors import ContentChanged, PeerdError
 from app.observability.metrics import Metrics
 from app.observability.request_log import CORRELATION_ID
 from app.observability.transfers import Kind, Transfers
-from app.resolver.manifests import FoundManifest
 from app.response_outcome import ResponseOutcome
 from app.routes.responses.clients import Headers
 from app.routes.responses.http_range import parse_range
@@ -74,13 +73,13 @@ class _ResponsePlan:
     """How to respond, without FastAPI, to further requests for the same path and query.
 
     Attributes:
-        content: the blob or file, for fetching uncached bytes. None for a manifest, which is only sent from the cache.
+        content: the blob or file, for fetching uncached bytes.
         file: the cache entry's file, which the plan keeps open.
         headers: the headers that every response has.
         client: the request headers on which the response depends, such as `Authorization`.
     """
 
-    content: FoundContent | None
+    content: FoundContent
     entry: Entry
     file: OpenFile
     headers: list[tuple[bytes, bytes]]
@@ -99,30 +98,12 @@ class FastPath:
 
     def remember(self, request: Request, content: FoundContent) -> None:
         """Remember for PLAN_SECONDS that `content` is the response to `request`, so that repeats can skip FastAPI."""
-        self._remember(request, content.found.entry, content.headers, content.media_type, content.kind, content)
-
-    def remember_manifest(self, request: Request, found: FoundManifest, headers: Mapping[str, str]) -> None:
-        """Remember for PLAN_SECONDS that a manifest is the response to `request`, so that repetitions can skip FastAPI.
-
-        Does nothing unless the manifest is cached and verified. `headers` are the headers to send with each response.
-        """
-        if self._reader.is_settled(found.entry):
-            self._remember(request, found.entry, headers, found.media_type, "manifest")
-
-    def _remember(
-        self,
-        request: Request,
-        entry: Entry | None,
-        headers: Mapping[str, str],
-        media_type: str,
-        kind: Kind,
-        content: FoundContent | None = None,
-    ) -> None:
+        entry, kind = content.found.entry, content.kind
         target = _target(request.scope)
         if entry is None or (len(self._plans) >= PLANS_MAX and target not in self._plans):
             return
-        lines = [(name.lower().encode("latin-1"), value.encode("latin-1")) for name, value in headers.items()]
-        lines.append((b"content-type", media_type.encode("latin-1")))
+        lines = [(name.lower().encode("latin-1"), value.encode("latin-1")) for name, value in content.headers.items()]
+        lines.append((b"content-type", content.media_type.encode("latin-1")))
         try:
             file = entry.file()
         except OSError:  # The route meets the same error, and reports it.
@@ -152,7 +133,7 @@ class FastPath:
             name = pair[0]
             if name in not_covered or (name == b"range" and range_ is not None):
                 return None
-            if name == b"range" and plan.kind != "manifest":
+            if name == b"range":
                 range_ = pair[1]
             elif _is_about_client(name):
                 client.append(pair)
@@ -195,8 +176,6 @@ class FastPath:
 
         async def fetched(plan: _ResponsePlan, range_: bytes | None, scope: Any) -> Response | None:
             """Return a response that fetches the bytes missing from the cache; None if FastAPI must respond instead."""
-            if plan.content is None:
-                return None
             try:
                 requested = None if range_ is None else parse_range(range_.decode("ascii"))
                 return await plan.content.respond(requested, scope)
@@ -219,9 +198,7 @@ class FastPath:
         """
         entry = plan.entry
         count = last + 1 - first
-        cached = self._reader.pin_slice(
-            None if plan.content is None else plan.content.found.content, entry, first, last + 1
-        )
+        cached = self._reader.pin_slice(plan.content.found.content, entry, first, last + 1)
         if cached is None:
             return None
         kind = cached.kind
@@ -239,7 +216,7 @@ class FastPath:
         except BaseException as error:
             outcome = ResponseOutcome.by(error)
             is_unreadable = isinstance(error, BodyBrokenOff)
-            if plan.content is not None and status == 200:
+            if status == 200:
                 plan.content.note_end(None, scope, error, transfer.done)
             raise
         finally:
@@ -257,8 +234,6 @@ def _needs_route(plan: _ResponsePlan, range_: bytes | None, address: Address) ->
     - Upstream does not support ranges, or the request may resume a download. `Resumes` must see such requests, so that
       the client does not join two versions of the file.
     """
-    if plan.content is None:
-        return False
     content, resumes = plan.content.found.content, plan.content.resumes
     stat = content.stat
     if stat.validator is None:  # The file is identified by its digest, so it has only one version.

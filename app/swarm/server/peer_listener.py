@@ -175,9 +175,7 @@ class PeerListener:
 
     async def _get_name(self, request: Request, _body: bytes) -> str | None:
         name = Name(request.path_params["identity"])
-        known = self._remembered(name)
-        if known is None and self._store is not None:
-            known = self._store.remembered(name)
+        known = (self._store.remembered(name) if self._store is not None else None) or self._remembered(name)
         return None if known is None else known.to_json()
 
     async def _answer(self, asked: _Asked, lease: AsyncIterator[bytes] | None) -> "Response | _ChunkResponse":

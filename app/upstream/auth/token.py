@@ -11,7 +11,7 @@ server without TLS.
 containerd logs in to peerd with its pull secret, and gets a `PullToken`, which contains that secret. peerd then uses
 the secret at the registry as containerd would: only after a challenge, only at the token server if there is one, and
 for one login per pull. The registry's token is used until it expires, but only for that pull. So if the secret is
-revoked, the next pull fails.
+revoked, the next pull fails. A request that begins a pull gets a new token even without a secret (`LoginMode.is_new`).
 
 `LogIns` decides which host gets which credential:
 
@@ -28,6 +28,7 @@ import secrets
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
+from typing import Any
 from urllib.parse import quote, urlencode
 
 from cachetools import TLRUCache, TTLCache
@@ -35,8 +36,10 @@ from cachetools import TLRUCache, TTLCache
 from app.concurrency.single_flight import SingleFlight
 from app.content.json_text import parsed
 from app.content.keyed_hash import KeyedHash
-from app.content.pull_token import PullToken
+from app.content.location import Login as LoginMode
+from app.content.pull_token import PullToken, unwrapped
 from app.errors import (
+    LoginWanted,
     PeerdError,
     UpstreamBlocked,
     UpstreamDenied,
@@ -48,7 +51,7 @@ from app.errors import (
 from app.upstream.auth.challenge import Challenge, challenges
 from app.upstream.auth.credentials import Credential, CredentialFile
 from app.upstream.firewalls import is_token_server_blocked
-from app.upstream.messages import Hop, UpstreamResponse, blocked_text, failure
+from app.upstream.messages import Hop, Send, UpstreamResponse, blocked_text, failure
 from app.upstream.policy.guard import Guard
 from app.upstream.policy.url import Origin, UpstreamUrl
 from app.upstream.redirects import ask
@@ -67,6 +70,11 @@ THIS_PROCESS = secrets.token_hex()
 # Without a pull token, the client's pulls cannot be told apart, so a new pull could otherwise use the token long after
 # the password was revoked.
 _PASSWORD_TOKEN_SECONDS_MAX = 60.0
+# How long a registry's request for a token is remembered. Each pull logs in anew, and need not be told again where.
+_CHALLENGE_SECONDS = 60.0
+# containerd logs in twice in a pull: for the tag, and for the content. The second pull token takes over the first one's
+# login, if it is not older than this.
+_SAME_PULL_SECONDS = 10.0
 # How long a failed login is not repeated for the same pull.
 _DENIED_PULL_SECONDS = 60.0
 # How long a valid token that lacks a permission is not replaced. A private pull has several anonymous requests, and a
@@ -85,6 +93,8 @@ _PULL = re.compile(r"/v2(?:/\w[\w.-]*)+/(?:blobs|manifests)/\w[\w.:-]*(?:\?.*)?"
 _MAY_NEED_POST = (400, 404, 405)
 _FORM = {"Content-Type": "application/x-www-form-urlencoded"}
 _URL = re.compile(r"([a-z][a-z0-9+.-]*:/)?/", re.IGNORECASE)
+
+_SendForToken = Callable[..., Awaitable[UpstreamResponse]]
 
 
 @dataclass(frozen=True, slots=True)
@@ -108,6 +118,7 @@ class LoginScope:
     client_credential: str | None = None
     client_only: bool = False
     provided: tuple[Credential, ...] = ()
+    login: LoginMode = field(default_factory=LoginMode)
 
     @property
     def pull_token(self) -> PullToken | None:
@@ -147,6 +158,14 @@ class Login:
     began_at: float
 
 
+@dataclass(frozen=True, slots=True)
+class LoginState:
+    """The age of the login that a request would reuse, and whether the host has failed at the last attempt."""
+
+    age_seconds: float = 0.0
+    has_failed: bool = False
+
+
 class Tokens:
     """Logs in to registries, and remembers their tokens."""
 
@@ -159,6 +178,8 @@ class Tokens:
         self._logins = TLRUCache[str, Login](_LOGINS_MAX, lambda _key, login, now: now + login.seconds, clock)
         self._clock = clock
         self._denied_pulls = TTLCache[str, tuple[PeerdError, float]](_LOGINS_MAX, _DENIED_PULL_SECONDS, clock)
+        self._failed = TTLCache[str, None](_LOGINS_MAX, _EXPIRES_SECONDS_MAX, clock)
+        self._challenges = TTLCache[str, UpstreamResponse](_LOGINS_MAX, _CHALLENGE_SECONDS, clock)
         self._in_flight: SingleFlight[str, Login | None] = SingleFlight()
         self._hash = KeyedHash()
         self._lookups = asyncio.Semaphore(_LOOKUPS_MAX)
@@ -182,14 +203,62 @@ class Tokens:
         The result is the remembered login, if there is one that may be reused. Otherwise it is the client's credential,
         unless that is a `PullToken`, which only peerd understands.
         """
-        if scope.is_remembered and (login := self._logins.get(self.key(scope))) is not None:
+        if (login := self._remembered(scope)) is not None:
             return login.authorization
         return None if scope.pull_token else scope.client_credential
 
-    def age_seconds(self, scope: LoginScope) -> float:
-        """Return how long ago the remembered login for `scope` began, or 0 if there is none."""
-        login = self._logins.get(self.key(scope))
-        return self._clock() - login.began_at if login else 0.0
+    def _remembered(self, scope: LoginScope) -> Login | None:
+        if not scope.is_remembered or scope.login.is_new or scope.login.stops_at_challenge:
+            return None
+        if (key := self.key(scope)) not in self._logins and scope.pull_token is not None:
+            latest = self._logins.get(self._key_of_latest(scope))
+            if latest is not None and (age := self._clock() - latest.began_at) < _SAME_PULL_SECONDS:
+                self._remember(key, replace(latest, seconds=latest.seconds - age))
+        return self._logins.get(key)
+
+    def _remember(self, key: str, login: Login) -> None:
+        self._logins[key] = login
+        # Otherwise the expired token would stay in memory until the next login.
+        asyncio.get_running_loop().call_later(login.seconds + 0.1, self._logins.expire)
+
+    def _key_of_secret(self, scope: LoginScope) -> str:
+        return self.key(replace(scope, client_credential=unwrapped(scope.client_credential)))
+
+    def _key_of_latest(self, scope: LoginScope) -> str:
+        return f"latest {self._key_of_secret(scope)}"
+
+    def state(self, scope: LoginScope) -> LoginState:
+        """Return the state of the login for `scope`."""
+        login = self._remembered(scope)
+        return LoginState(self._clock() - login.began_at if login else 0.0, self._key_of_secret(scope) in self._failed)
+
+    def watching(self, scope: LoginScope, send: Send) -> Send:
+        """Return a function that sends one operation's requests to a registry, and learns from the responses.
+
+        If the registry has just asked for a token, the first request without `Authorization` gets that response again
+        without being sent.
+        """
+        key = self.key(replace(scope, client_credential=None, client_only=True, provided=()))
+        repeated_challenge = [] if scope.url.headers else list(filter(None, [self._challenges.get(key)]))
+
+        async def watched(hop: Hop) -> UpstreamResponse:
+            is_bare = hop.url == scope.url and hop.authorization is None
+            if is_bare and repeated_challenge:
+                return repeated_challenge.pop()
+            response = await send(hop)
+            if is_bare and token_server(response) is not None and not scope.url.headers:
+                self._challenges[key] = response
+            elif hop.url == scope.url and Credential.from_basic(hop.authorization) is not None:
+                self._note_login(scope, has_failed=response.status == 429)
+            return response
+
+        return watched
+
+    def _note_login(self, scope: LoginScope, *, has_failed: bool) -> None:
+        if has_failed:
+            self._failed[self._key_of_secret(scope)] = None
+        else:
+            self._failed.pop(self._key_of_secret(scope), None)
 
     async def login(
         self, scope: LoginScope, offered: Sequence[Challenge], refused: str | None, attempt: int, budget: RetryBudget
@@ -209,22 +278,23 @@ class Tokens:
         key = self.key(scope)
 
         async def replace_login() -> Login | None:
-            known = self._logins.get(key)
+            known = None if scope.login.is_new and not attempt else self._logins.get(key)
             if known is not None and known.authorization != refused and known.next_attempt > attempt:
                 return known
             if known is not None and self._is_renewal_useless(scope, known, offered):
                 return None
-            self._logins.pop(key, None)
+            keys = [key, *([self._key_of_latest(scope)] if scope.pull_token else [])]
+            for one in keys:
+                self._logins.pop(one, None)
             if login := await self._once_per_pull(
                 scope, partial(self._log_in, scope, offered, refused, attempt, budget)
             ):
-                self._logins[key] = login
-                # Otherwise the expired token would stay in memory until the next login.
-                asyncio.get_running_loop().call_later(login.seconds + 0.1, self._logins.expire)
+                for one in keys:
+                    self._remember(one, login)
             return login
 
         # Concurrent logins share one call, so a hundred chunks request one token, and none deletes another's new login.
-        return await self._in_flight.ask(f"{key} {attempt}", replace_login)
+        return await self._in_flight.ask(f"{key} {attempt} {scope.login.is_new}", replace_login)
 
     async def _once_per_pull(self, scope: LoginScope, log_in: Callable[[], Awaitable[Login | None]]) -> Login | None:
         """Call `log_in`, unless a login has already been denied in this pull. In that case, raise the same denial.
@@ -235,7 +305,7 @@ class Tokens:
         if (token := scope.pull_token) is None:
             return await log_in()
         of_token = self.key(scope)
-        of_secret = self.key(replace(scope, client_credential=token.basic))
+        of_secret = self._key_of_secret(scope)
         if (earlier := self._denied_pulls.get(of_secret if token.is_retry else of_token)) is not None:
             raise repeated(*earlier, now=self._clock())
         self._denied_pulls.pop(of_secret, None)
@@ -334,20 +404,27 @@ class Tokens:
     ) -> tuple[str, float]:
         """Request a token. Return the value of `Authorization`, and how many seconds to remember it."""
         realm = self._realm(scope, challenge, credential)
+
+        async def send(method: str, hop: Hop, **more: Any) -> UpstreamResponse:
+            response = await self._client.send(method, hop, body_bytes_max=_TOKEN_BYTES_MAX, **more)
+            if credential is not None:
+                self._note_login(scope, has_failed=response.status == 429 or response.status >= 500)
+            return response
+
         wanted = {
             "service": challenge.parameters.get("service", ""),
             "scope": challenge.parameters.get("scope") or f"repository:{scope.url.repository}:pull",
         }
         if credential is not None and credential.identity_token is not None:
             grant = {"grant_type": "refresh_token", "refresh_token": credential.identity_token}
-            response = await self._post(realm, grant | wanted, budget)
+            response = await _post(send, realm, grant | wanted, budget)
         else:
-            response = await self._get(realm, wanted, credential, budget)
+            response = await self._get(send, realm, wanted, credential, budget)
             # containerd also tries both methods. It begins with POST, so a wrong password causes two failed logins
             # there.
             if scope.pull_token and credential is not None and response.status in _MAY_NEED_POST:
                 grant = {"grant_type": "password", "username": credential.username, "password": credential.password}
-                posted = await self._post(realm, grant | wanted, budget)
+                posted = await _post(send, realm, grant | wanted, budget)
                 response = response if posted.status == 405 else posted
         if response.status in (400, 404) or (credential is None and response.status in _MAY_NEED_POST):
             # An expired identity token is a 400 (RFC 6749, section 5.2). None of these statuses is about the image.
@@ -360,21 +437,20 @@ class Tokens:
         return _token_of(response, realm, _EXPIRES_SECONDS_MAX if scope.pull_token else _EXPIRES_SECONDS)
 
     async def _get(
-        self, realm: UpstreamUrl, wanted: dict[str, str], credential: Credential | None, budget: RetryBudget
+        self,
+        send: _SendForToken,
+        realm: UpstreamUrl,
+        wanted: dict[str, str],
+        credential: Credential | None,
+        budget: RetryBudget,
     ) -> UpstreamResponse:
         query = urlencode({name: value for name, value in wanted.items() if value}, quote_via=quote)
         url = replace(realm, target=f"{realm.target}{'&' if '?' in realm.target else '?'}{query}")
-        get = partial(self._client.send, "GET", headers={}, body_bytes_max=_TOKEN_BYTES_MAX)
+        get = partial(send, "GET", headers={})
         _, response = await ask(
             Hop(url, credential.basic if credential else None), get, guard=self._guard, budget=budget
         )
         return response
-
-    async def _post(self, realm: UpstreamUrl, form: dict[str, str], budget: RetryBudget) -> UpstreamResponse:
-        """Post a form to a token server. This does not use `ask`, because the credential must not follow redirects."""
-        content = urlencode({**form, "client_id": "peerd"}, errors="surrogateescape").encode()
-        post = partial(self._client.send, "POST", headers=_FORM, content=content, body_bytes_max=_TOKEN_BYTES_MAX)
-        return await budget.send(Hop(realm), post)
 
     def _realm(self, scope: LoginScope, challenge: Challenge, credential: Credential | None) -> UpstreamUrl:
         """Return the URL of the token server that `challenge` names.
@@ -432,6 +508,8 @@ class LogIns:
         offered = self._offered[origin] = challenges(challenge) or self._offered.get(origin) or remembered
         if scope is None or not offered:
             return None
+        if scope.login.stops_at_challenge and token_server(denial) is not None:
+            raise LoginWanted(f"{origin} wants a login", status=401, challenge=challenge)
         login = await self._tokens.login(scope, offered, hop.authorization, self._attempts.get(origin, 0), self._budget)
         if login is None:
             return None
@@ -448,6 +526,12 @@ class LogIns:
         is_unencrypted = url.origin.scheme != "https" and not self._guard.is_listed(url)
         is_pull = self._scope is not None and not self._scope.client_only and _PULL.fullmatch(url.target) is not None
         return LoginScope(None, url, url.repository, client_only=is_unencrypted or not is_pull)
+
+
+async def _post(send: _SendForToken, realm: UpstreamUrl, form: dict[str, str], budget: RetryBudget) -> UpstreamResponse:
+    """Post a form to a token server. This does not use `ask`, because the credential must not follow redirects."""
+    content = urlencode({**form, "client_id": "peerd"}, errors="surrogateescape").encode()
+    return await budget.send(Hop(realm), partial(send, "POST", headers=_FORM, content=content))
 
 
 def token_server(answer: UpstreamResponse) -> str | None:

@@ -1,0 +1,95 @@
+"""What nodes ask each other about access. `app.peer_rpc.access_facts` sends and serves these calls."""
+
+from collections.abc import Collection, Sequence
+from dataclasses import dataclass
+from typing import Protocol
+
+from app.access.rules.facts import Fact
+from app.content.key import ContentKey
+from app.content.location import Requested
+from app.content.names import Name
+
+# ruff: noqa: ARG002 -- the defaults are those of a node without peers
+
+
+@dataclass(frozen=True, slots=True)
+class Question:
+    """Asks what a node knows about the content `key`, which a client has requested in `scope` at `host`.
+
+    Without `is_for_outage`, the response has no facts about credentials.
+    """
+
+    scope: Name
+    key: ContentKey
+    host: str
+    is_for_outage: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class Report:
+    """The response of one or several nodes to a `Question`.
+
+    Attributes:
+        facts: the facts about the content in the scope, and the scope's verdicts.
+        is_kept: whether a node keeps the content for the keep list.
+        has_copy: whether a node may have bytes of the digest that the host has not been seen to send.
+        is_vouched: whether the cluster's copy may be served for the host: it came from there, or is public.
+    """
+
+    facts: tuple[Fact, ...] = ()
+    is_kept: bool = False
+    has_copy: bool = False
+    is_vouched: bool = False
+
+    def __or__(self, other: "Report") -> "Report":
+        return Report(
+            self.facts + other.facts,
+            self.is_kept or other.is_kept,
+            self.has_copy or other.has_copy,
+            self.is_vouched or other.is_vouched,
+        )
+
+
+class Peers(Protocol):
+    """The other nodes. A node that does not respond is like one that knows nothing."""
+
+    async def first_report(self, question: Question) -> Report:
+        """Return the report of one peer that has the content, or knows that it is in the scope."""
+        return Report()
+
+    async def reports(
+        self, question: Question, *, holders: Collection[str] = (), groups: Sequence[Collection[str]] = ()
+    ) -> Report:
+        """Return the reports of several such peers, of `holders`, and of some nodes of each of the `groups`."""
+        return Report()
+
+    async def reports_on(self, question: Question, principal: str) -> Report:
+        """Return the reports of several peers that know a principal to be allowed in the scope."""
+        return Report()
+
+    def may_have(self, question: Question) -> bool:
+        """Return whether a peer advertises bytes that would set `Report.has_copy`."""
+        return False
+
+    def knowing(self, scope: Name, principal: str) -> Sequence[str]:
+        """Return the names of the peers that know a principal to be allowed in a scope."""
+        return ()
+
+    async def public_facts(self, location: Requested) -> Sequence[Fact] | None:
+        """Have the node that does so for the whole cluster request a blob or manifest anonymously.
+
+        Return the resulting facts, or None if this node must ask upstream itself.
+        """
+        return None
+
+    async def exchange(self, name: str, scope: Name, own: Sequence[Fact]) -> Sequence[Fact] | None:
+        """Send a node the facts about a scope's principals, and return its own; None if it does not respond."""
+        return None
+
+    async def gets_page(self, name: str, scope: Name) -> bool | None:
+        """Ask a holder whether upstream sends it a login or maintenance page; None if it cannot tell."""
+        return None
+
+
+class NoPeers(Peers):
+    """The peers of a node that runs alone."""

@@ -1,0 +1,215 @@
+"""This node's facts: in memory, on disk, and advertised in gossip."""
+
+import asyncio
+import time
+from collections import Counter, defaultdict
+from collections.abc import Callable, Collection, Iterable, Iterator
+
+from app.access.records.fact_files import FactFiles, Scoped
+from app.access.rules.facts import (
+    DENYING,
+    THIS_NODE,
+    Contains,
+    Fact,
+    Facts,
+    Verdict,
+    without_future,
+)
+from app.cache.advertised import NO_LISTENER, KeyListener
+from app.cache.capacity import table_blocks
+from app.cache.chunk_cache import ChunkCache
+from app.content.names import Name
+from app.migrations.unscoped_facts import UNKNOWN_SCOPE
+
+FACTS_MAX = 20_000
+"""How many facts that are not in use a node stores in each of three groups: of scopes in which a principal has lost its
+access, of other scopes with a grant, and of the rest. So requests for made-up names displace neither a grant nor a
+revocation. A small cache quota lowers the limit."""
+
+_FACTS_PER_BLOCK = 4
+
+InUse = Callable[[], tuple[Collection[Name], Collection[str]]]
+"""Returns the scopes and the `content_id`s that this node needs facts about, because it has their content."""
+
+
+def now_ms() -> int:
+    """Return the current time in the unit of the dates of facts."""
+    return int(time.time() * 1000)
+
+
+def keys_of(scope: Name, subject: str) -> list[str]:
+    """Return the gossip keys which say that a node knows a principal to be allowed in a scope, or content to be in it.
+
+    There are two keys because Bloom filters have false positives: among a thousand nodes, about ten match one key by
+    chance, but hardly any matches both.
+    """
+    return [f"access:{number}:{scope.identity}:{subject}" for number in range(2)]
+
+
+class FactStore:
+    """The facts that this node knows, by scope. `listener` receives the keys that advertise them (`keys_of`).
+
+    Attributes:
+        revision: a counter that grows whenever a principal gains or loses access, or a scope's facts are deleted.
+    """
+
+    def __init__(
+        self, cache: ChunkCache, in_use: InUse, *, listener: KeyListener = NO_LISTENER, limit: int = FACTS_MAX
+    ) -> None:
+        self.revision = 0
+        self._in_use = in_use
+        self._listener = listener
+        self._limit = min(limit, table_blocks(cache.quota) * _FACTS_PER_BLOCK)
+        self._scopes: dict[Name, Facts] = {}
+        self._claims: dict[str, list[Name]] = {}
+        self._denials: dict[tuple[Name, str], None] = {}
+        self._files = FactFiles(cache)
+        self._is_untidy = asyncio.Event()
+        self._tidying = asyncio.Lock()
+        stored = defaultdict(list)
+        for identity, fact in self._files.read():
+            stored[identity].append(fact)
+        for identity, facts in stored.items():
+            self._change(Name(identity), facts)
+        self._tidy_at = 2 * sum(1 for _ in self._all()) + self._limit // 10
+
+    def of(self, scope: Name) -> Facts:
+        """Return the facts about a scope. The caller must not change them."""
+        return self._scopes.get(scope) or Facts()
+
+    def scopes_with(self, content: str) -> Collection[Name]:
+        """Return the scopes whose host has claimed to have a digest."""
+        return self._claims.get(content, ())
+
+    @property
+    def denials(self) -> Collection[tuple[Name, str]]:
+        """The scope and the principal of each denial that is in force."""
+        return self._denials.keys()
+
+    def add(self, scope: Name, facts: Iterable[Fact]) -> list[Fact]:
+        """Store facts about a scope, and return those that are new or have a later date."""
+        if added := self._change(scope, facts):
+            self._files.append([(scope.identity, one) for one in added])
+            if self._files.lines > self._tidy_at:
+                self._is_untidy.set()
+        return added
+
+    def remove(self, scope: Name, facts: Collection[Fact]) -> None:
+        """Delete facts about a scope."""
+        if facts:
+            self._change(scope, removed=facts)
+            self._is_untidy.set()
+
+    async def purge(self, contents: Collection[str]) -> None:
+        """Delete all facts about some contents, except for refusals."""
+        for scope, known in list(self._scopes.items()) if contents else ():
+            self.remove(scope, [one for content in contents for one in known.about(content) if one.is_grant])
+        if self._is_untidy.is_set():
+            await self._tidy()
+
+    async def run(self) -> None:
+        """Keep the facts within their limits, and the files free of outdated lines, until cancelled."""
+        while True:
+            await self._is_untidy.wait()
+            await self._tidy()
+
+    def _all(self) -> Iterator[Scoped]:
+        return ((scope.identity, fact) for scope, known in self._scopes.items() for fact in known)
+
+    async def _tidy(self) -> None:
+        async with self._tidying:
+            self._is_untidy.clear()
+            if self._files.lines > self._limit:
+                self._trim()
+            facts = list(self._all())
+            self._tidy_at = 2 * len(facts) + self._limit // 10
+            await self._files.replace(facts)
+
+    def _trim(self) -> None:
+        """Delete the facts that are not in use and beyond the limit of their group, the least recent scopes first."""
+        scopes, contents = self._in_use()
+        unused: list[tuple[int, Name, list[Fact]]] = []
+        for scope, known in self._scopes.items():
+            is_used = scope in scopes or any(one.content in contents for one in known)
+            if facts := [one for one in known if one.content not in contents and (one.content or not is_used)]:
+                unused.append((max(one.date for one in facts), scope, facts))
+        counts = Counter[tuple[bool, bool]]()
+        for _, scope, facts in sorted(unused, key=lambda one: one[0], reverse=True):
+            known = self._scopes[scope]
+            is_revoked = any(
+                one.outcome in DENYING and known.was_allowed(one.principal) for one in known.all_verdicts()
+            )
+            group = is_revoked, any(one.is_grant for one in facts)
+            counts[group] += len(facts)
+            if counts[group] > self._limit:
+                self._change(scope, removed=facts)
+
+    def _change(self, scope: Name, added: Iterable[Fact] = (), removed: Iterable[Fact] = ()) -> list[Fact]:
+        """Change the facts about a scope in memory, with all that is derived from them. Return the new facts."""
+        known = self._scopes.setdefault(scope, Facts())
+        now = now_ms()
+        before: dict[tuple[bool, str], tuple[bool, ...]] = {}
+
+        def touch(fact: Fact) -> None:
+            if (subject := _subject(fact)) not in before:
+                before[subject] = _state(known, subject)
+
+        new = []
+        for fact in added:
+            touch(fact)
+            self._correct_dates(known, fact, now)
+            if known.add(fact := without_future(fact, now)):
+                new.append(fact)
+        has_grown = any(not is_content and not any(state) for (is_content, _), state in before.items())
+        removed = {*removed, *(known.surplus() if has_grown and scope != UNKNOWN_SCOPE else ())}
+        for fact in removed:
+            touch(fact)
+            known.remove(fact)
+        for subject, state in before.items():
+            if (current := _state(known, subject)) != state:
+                self._derive(scope, subject, state, current)
+        if not known:
+            del self._scopes[scope]
+        return [one for one in new if one not in removed]
+
+    def _correct_dates(self, known: Facts, new: Fact, now: int) -> None:
+        """Correct the facts that a new fact must be compared with, if the clock has been set back since."""
+        for one in known.about(new.content) if new.content else known.verdicts(new.principal or ""):
+            if (corrected := without_future(one, now)) is not one:
+                known.remove(one)
+                known.add(corrected)
+                self._is_untidy.set()
+
+    def _derive(self, scope: Name, subject: tuple[bool, str], old: tuple[bool, ...], new: tuple[bool, ...]) -> None:
+        is_content, name = subject
+        if is_content:
+            if new[0] and not old[0]:
+                self._claims.setdefault(name, []).append(scope)
+            elif old[0] and not new[0]:
+                self._claims[name].remove(scope)
+                if not self._claims[name]:
+                    del self._claims[name]
+        elif new[1] and name != THIS_NODE and scope != UNKNOWN_SCOPE:
+            self._denials[scope, name] = None
+        else:
+            self._denials.pop((scope, name), None)
+        if old[1:] != new[1:]:
+            self.revision += 1
+        if old[0] != new[0] and name != THIS_NODE:
+            (self._listener.advertise if new[0] else self._listener.withdraw)(keys_of(scope, name))
+
+
+def _subject(fact: Fact) -> tuple[bool, str]:
+    """Return whether a fact is about one content, and that content or else the principal."""
+    return bool(fact.content), fact.content or fact.principal or ""
+
+
+def _state(known: Facts, subject: tuple[bool, str]) -> tuple[bool, ...]:
+    """Return whether to advertise a content or principal, whether it is denied, and whether anything is known of it."""
+    is_content, name = subject
+    if is_content:
+        facts = known.about(name)
+        return any(isinstance(one, Contains) and one.host for one in facts), any(
+            isinstance(one, Verdict) for one in facts
+        )
+    return known.allows(name), known.denies(name), bool(known.verdicts(name))

@@ -1,0 +1,201 @@
+"""Sends and serves the calls about access (`app.access.records.peers`).
+
+Facts travel in one message, `FactsMessage`. Nodes advertise in gossip which principals they know to be allowed in a
+scope, and which digests they know to be in it. So a node asks only a few peers, however large the cluster is.
+"""
+
+import asyncio
+import operator
+from collections.abc import Callable, Collection, Iterable, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from functools import partial, reduce
+
+from starlette.routing import Route
+
+from app.access.records.cluster import ClusterFacts
+from app.access.records.peers import Peers as AccessPeers
+from app.access.records.peers import Question, Report
+from app.access.records.store import keys_of, now_ms
+from app.access.rules.facts import Fact, content_id
+from app.cache import advertised
+from app.content.digest import Digest
+from app.content.key import ContentKey
+from app.content.location import Requested
+from app.content.names import Name
+from app.peer_rpc.calls import FACTS, PAGE
+from app.peer_rpc.documents import FactsMessage, KeptScope, PageFound
+from app.peer_rpc.nodes import OtherNodes
+from app.peer_rpc.request_collapsing import PeerCollapser
+from app.swarm.client import ASKED_MAX, PeerClient, Peers, asking
+from app.swarm.client.peer_client import CALL_SECONDS, DOCUMENT_SECONDS
+from app.swarm.policy import LiveMembers, chunk_hash
+from app.swarm.policy.deadline import RESPONSE_SECONDS, RESPONSE_SECONDS_MIN
+from peerd_gossip import Member
+
+_UNKNOWN_COPY = Report(has_copy=True)
+"""Stands in for the report of a peer that advertises a digest, but does not say where its bytes came from."""
+
+
+@dataclass(frozen=True, slots=True)
+class FactsClient(AccessPeers):
+    """Asks peers about access."""
+
+    peers: Peers
+    live_members: Callable[[], LiveMembers]
+    client: PeerClient
+    others: OtherNodes
+    collapser: PeerCollapser
+
+    async def first_report(self, question: Question) -> Report:
+        """See `Peers`. One deadline applies to all peers together.
+
+        A peer that misses the deadline is recorded as silent, so that the later steps of the pull avoid it.
+        """
+        if self.client.delays.is_overloaded():
+            return Report()  # No report would arrive in time, and each request may cost both nodes a handshake.
+        clock = asyncio.get_running_loop().time
+        deadline = clock() + RESPONSE_SECONDS
+
+        async def ask(member: Member) -> Report | None:
+            seconds = max(deadline - clock(), RESPONSE_SECONDS_MIN)
+            report = await asking.one(member, partial(self._report, question, seconds))
+            if report is None and clock() > deadline - RESPONSE_SECONDS_MIN:
+                self.peers.ranking.silent(member)
+            return report
+
+        # Timeouts grow when many nodes overload the first peers. These have not failed, but this node stops waiting.
+        with suppress(TimeoutError):
+            async with asyncio.timeout(RESPONSE_SECONDS + RESPONSE_SECONDS_MIN):
+                return await asking.first(self._best(question), ask, self.client.delays.next_seconds) or Report()
+        return Report()
+
+    async def reports(
+        self, question: Question, *, holders: Collection[str] = (), groups: Sequence[Collection[str]] = ()
+    ) -> Report:
+        """See `Peers`. The nodes that coordinate the content's download are asked too."""
+        live_members = self.live_members()
+        members = {
+            *self.peers.with_replicas(self._best(question), _texts(question), _topic(question), groups),
+            *live_members.owners(chunk_hash(question.key.text, 0)),
+            *filter(None, map(self.peers.gossip.member, holders)),
+        } - {live_members.me}
+        found = await self._each(members, question)
+        silent = set(self.peers.advertising(_texts_of_copies(question))) - found.keys()
+        is_unknown = not silent.isdisjoint(members) or len(silent) > ASKED_MAX or bool(silent and not found)
+        return reduce(operator.or_, found.values(), _UNKNOWN_COPY if is_unknown else Report())
+
+    async def reports_on(self, question: Question, principal: str) -> Report:
+        """See `Peers`."""
+        members = self._knowing(question.scope, principal)
+        asked = (self.peers.best(members, _topic(question)) or members)[:ASKED_MAX]
+        return reduce(operator.or_, (await self._each(asked, question)).values(), Report())
+
+    def may_have(self, question: Question) -> bool:
+        """See `Peers`."""
+        return bool(self.peers.advertising(_texts_of_copies(question)))
+
+    def knowing(self, scope: Name, principal: str) -> Sequence[str]:
+        """See `Peers`."""
+        return [member.name for member in self._knowing(scope, principal)]
+
+    async def public_facts(self, location: Requested) -> Sequence[Fact] | None:
+        """See `Peers`."""
+        return await self.collapser.public_facts(location)
+
+    async def exchange(self, name: str, scope: Name, own: Sequence[Fact]) -> Sequence[Fact] | None:
+        """See `Peers`."""
+        message = FactsMessage(scope.identity, now_ms(), tuple(own))
+        response = await self.others.ask_now(name, FACTS, message, DOCUMENT_SECONDS)
+        return None if response is None else response.facts_at(now_ms())
+
+    async def gets_page(self, name: str, scope: Name) -> bool | None:
+        """See `Peers`."""
+        response = await self.others.ask_now(name, PAGE, KeptScope(scope.identity), CALL_SECONDS)
+        return None if response is None else response.is_page
+
+    def _knowing(self, scope: Name, subject: str) -> list[Member]:
+        first, second = (self.peers.advertising([one]) for one in keys_of(scope, subject))
+        return [one for one in first if one in set(second)]
+
+    def _best(self, question: Question) -> list[Member]:
+        """Return the few peers that are most likely to know about the content in this scope.
+
+        Many nodes may have a layer in other images, and perhaps only one node has imported the requested image.
+        """
+        having = self.peers.advertising(_texts(question))
+        knowing = self._knowing(question.scope, content_id(question.key))
+        names = (Name.of_imports(question.scope), question.scope)
+        others = (set(self.peers.advertising([advertised.name(name.identity)])) for name in names)
+        groups = [[one for one in having if one in some] for some in (set(knowing), *others)]
+        best = [self.peers.best(group, _topic(question)) for group in (*groups, knowing, having)]
+        # One of each group first, so that no group takes all places.
+        return list(
+            dict.fromkeys([*(one for some in best for one in some[:1]), *(one for some in best for one in some)])
+        )[:ASKED_MAX]
+
+    async def _each(self, members: Iterable[Member], question: Question) -> dict[Member, Report]:
+        async def ask(member: Member) -> tuple[Member, Report]:
+            return member, await self._report(question, DOCUMENT_SECONDS, member)
+
+        return dict(await asking.each(members, ask))
+
+    async def _report(self, question: Question, seconds: float, member: Member) -> Report:
+        message = FactsMessage(
+            question.scope.identity,
+            now_ms(),
+            key=question.key.text,
+            host=question.host,
+            is_for_outage=question.is_for_outage,
+        )
+        response = await FACTS.send(self.client, member, message, seconds)
+        return Report(tuple(response.facts_at(now_ms())), response.is_kept, response.has_copy, response.is_vouched)
+
+
+def _topic(question: Question) -> str:
+    return f"{FACTS.path}/{question.key}"
+
+
+def _texts_of_copies(question: Question) -> list[str]:
+    """Return the gossip keys of the peers whose bytes of a digest need not have come from the question's host."""
+    if not question.key.names_digest:
+        return []
+    return _advertised([question.key, ContentKey.apart(Digest.parse(question.key.text), question.host)])
+
+
+def _texts(question: Question) -> list[str]:
+    """Return the gossip keys of all peers that have some of the content."""
+    if not question.key.names_digest:
+        return _advertised([question.key])
+    digest, host = Digest.parse(question.key.text), question.host
+    unverified = _advertised([ContentKey.of_unverified(digest, host), ContentKey.of_private(digest, host)])
+    return [*_texts_of_copies(question), *unverified]
+
+
+def _advertised(keys: Iterable[ContentKey]) -> list[str]:
+    return [text for key in keys for text in (advertised.whole(key), advertised.partial(key, 0))]
+
+
+def access_routes(facts: ClusterFacts) -> list[Route]:
+    """Return the routes at which this node responds to the calls of `FactsClient`."""
+
+    def respond(asked: FactsMessage) -> FactsMessage:
+        scope = Name(asked.scope)
+        if asked.key is None:
+            own = facts.replication.serve_exchange(scope, asked.facts_at(now_ms()))
+            return FactsMessage(asked.scope, now_ms(), tuple(own))
+        question = Question(scope, ContentKey(asked.key), asked.host, asked.is_for_outage)
+        report = facts.local.report(question, is_for_peer=True)
+        return FactsMessage(
+            asked.scope,
+            now_ms(),
+            report.facts,
+            is_kept=report.is_kept,
+            has_copy=report.has_copy,
+            is_vouched=report.is_vouched,
+        )
+
+    async def check(asked: KeptScope) -> PageFound:
+        return PageFound(await facts.replication.gets_page(Name(asked.scope)))
+
+    return [FACTS.served_by(respond), PAGE.served_by(check)]
