@@ -75,7 +75,7 @@ Content is evicted in this order:
 
 Kept content and pinned chunks are never evicted; `app.keep` decides what is kept. Stored resolutions and access
 records are not deleted to make room for content. During an outage, the node needs them even to serve content that it
-gets from peers. Instead, each kind of resolution or access record has a share of the quota, and loses its oldest
+gets from peers. Instead, each kind of resolution or fact has a share of the quota, and loses its oldest
 documents when it exceeds that share.
 
 Two processes

@@ -5,7 +5,7 @@ option's default is the kubelet's threshold for evicting pods, 15 %, plus a marg
 two measurements.
 
 The quota (`--cache-size`) covers the whole folder, so content may use only the part that documents do not use.
-Documents are small files: the stored resolutions of tags and URLs, the access records and the access traces.
+Documents are small files: the stored resolutions of tags and URLs, the facts about access and the access traces.
 """
 
 from dataclasses import dataclass
@@ -82,7 +82,7 @@ Without this minimum, a small cache could have no room for content. If the quota
 """
 
 TABLE_SHARE = 0.05
-"""The share of the cache quota that each kind of metadata file, such as stored tags or access records, may take.
+"""The share of the cache quota that each kind of metadata file, such as stored tags or facts about access, may take.
 
 Above that share, the oldest files of the kind are deleted, so that they do not crowd out content. The five kinds
 together may take 25 % of the quota, so the content listed in `peerd.keep` is limited to 75 %.
@@ -165,7 +165,7 @@ def content_quota(quota: int, document_blocks: int) -> int:
 
 
 def table_blocks(quota: int) -> int:
-    """Return how many disk blocks each kind of metadata, such as stored tags or access records, may take."""
+    """Return how many disk blocks each kind of metadata, such as stored tags or facts about access, may take."""
     return int(max(quota, CONTENT_BYTES_MIN) * TABLE_SHARE) // DISK_BLOCK_BYTES
 
 

@@ -15,8 +15,8 @@ class Usage:
         kept_bytes: the size of the chunks that are never evicted.
         deleted_bytes: the disk space of layer files that containerd has deleted but peerd still has open. The cached
             chunks in these files are left out, because they are counted in `used_bytes`.
-        document_blocks: the disk blocks of stored names, access records and access traces. They reduce the quota that
-            is left for `disk_bytes` (see `capacity`).
+        document_blocks: the disk blocks of stored names, facts about access and access traces. They reduce the quota
+            that is left for `disk_bytes` (see `capacity`).
         evictable: the entries that are not kept.
         empty: the evictable entries without a cached chunk, oldest first.
     """

@@ -3,9 +3,9 @@
 Two URLs that differ only in their signatures are the same file, so a new signature does not cause a second download. A
 registry's blob store needs no entry here if its paths contain the digest (`ContentKey.of_any_query`).
 
-Do not change the tables here, `canonical_url` or `named_url`. Cached files and access records are stored under hashes
-of the unsigned URL, so nodes would no longer find them. To support a new scheme, put it into a separate table and
-derive an additional content key from it, as `ContentKey.of_alike` does. Continue to look up the old key too.
+Do not change the tables here, `canonical_url` or `named_url`. Cached files and facts about access are stored under
+hashes of the unsigned URL, so nodes would no longer find them. To support a new scheme, put it into a separate table
+and derive an additional content key from it, as `ContentKey.of_alike` does. Continue to look up the old key too.
 """
 
 import re

@@ -34,7 +34,7 @@ The first source whose condition holds supplies the resolution. Equal requests t
 
     source        condition
     -----------   ---------------------------------------------------------------------------------------------
-    memory        The resolution is fresh. `app.content.freshness` decides, by `--tag-ttl` and upstream's headers.
+    memory        The resolution is fresh (`app.content.freshness`). A tag's never is, unless `--tag-ttl` is set.
     other nodes   `--trust-peer-tags` is set, and the request needs no secret of the client. The resolution is
                   fresh, and its content can be obtained.
     upstream      No condition. Its errors are passed on to the client.

@@ -3,8 +3,8 @@
 Fingerprints are stored and exchanged, and a credential may be a weak password. So they are salted and slow to compute,
 like the hashes in /etc/shadow.
 
-The stored access records contain fingerprints, which no migration could convert. So with another salt or function, all
-grants and denials would be lost (docs/development/design.md, Formats).
+The stored facts about access contain fingerprints, which no migration could convert. So with another salt or function,
+all grants and denials would be lost (docs/development/design.md, Formats).
 """
 
 import asyncio

@@ -129,7 +129,7 @@ class Variants:
     async def last_known(self, location: FileAtUrl, *, is_here: Usable) -> Resolution | None:
         """Return the version of a file that a request would get in an outage, or None if there is none.
 
-        The caller must still check the access records. `is_here` returns whether a version is complete and readable for
+        The caller must still check the facts. `is_here` returns whether a version is complete and readable for
         the client. A newer version is preferred to the keep list's version only if `is_here` returns True.
         """
         own = await self._own_version(location)

@@ -190,7 +190,7 @@ class KeptContent(ABC):
         pod listener. `at` is None for a model, whose access rules depend neither on the listener nor on `--consent`.
         """
         if at is not None and not self._context.readiness.policy.uses_records:
-            # Without access records, only a client's own recent authorization counts.
+            # Without stored facts, only a client's own recent authorization counts.
             roles = [replace(role, client_group=ClientGroup.ACCEPTED) for role in roles]
         is_for_pods = at is not None and self._context.upstream.is_for_pods(at)
         is_online = isinstance(upstream_state, Resolved)

@@ -372,7 +372,7 @@ class Tokens:
         """Return a secret text that identifies the node credentials for `scope`; None without `--registry-auth`.
 
         The text consists of the credentials that the `--registry-auth` file has for `scope`. A hash of the text is
-        stored in access records. A migration cannot convert a hash, so another format would invalidate those records.
+        stored in facts about access. A migration cannot convert a hash, so another format would invalidate those facts.
 
         If the file has none for `scope`, the text is THIS_PROCESS, a random value that is unique to this process. The
         request may still not be anonymous, because the registry may redirect it to a host that is in the file.
