@@ -1,47 +1,60 @@
-"""Gates with real records, whose upstream, containerd, peers and clock are values that a test changes."""
+"""Nodes with real authorizers and stores, whose registry, containerd, network and clock a test controls."""
 
+import asyncio
+import operator
 from collections.abc import AsyncIterator, Callable, Collection, Iterable, Sequence
-from contextlib import AsyncExitStack, asynccontextmanager
+from contextlib import asynccontextmanager
 from dataclasses import dataclass, field, replace
+from functools import reduce
 from pathlib import Path
-from unittest.mock import AsyncMock, Mock
+from typing import Any
+from unittest.mock import Mock, patch
 
-from app.access.background.dry_run import DryRun, OfflineAuthorizer
+from app.access.background.dry_run import DryRun, EndlessOutage, OfflineAuthorizer
 from app.access.background.node_login import NodeLogin
+from app.access.background.public_images import PublicImages
 from app.access.background.readiness import CheckedCopy, ClientRole, DryRunClient, ReadinessCheck, Servable, Unservable
 from app.access.background.skipped_layers import SkippedParts
 from app.access.checks.authorizer import Authorizer
-from app.access.formats import AccessRecord, AccessReport
+from app.access.checks.fallbacks import Fallbacks
+from app.access.checks.lookups import LookupContext
+from app.access.checks.requests import Requests
 from app.access.outages import OutageDetector
 from app.access.records.check_cache import CheckCache
-from app.access.records.cluster import ClusterRecords
-from app.access.records.local import LocalRecords
-from app.access.records.replication import AccessListReplication
-from app.access.request import AccessRequest, ContentVersion, Kept, UpstreamLookup
-from app.access.rules.access_list import AccessList
+from app.access.records.cluster import ClusterFacts
+from app.access.records.local import LocalFacts
+from app.access.records.peers import Peers, Question, Report
+from app.access.records.replication import Replication
+from app.access.records.store import keys_of
+from app.access.repositories import Repositories
+from app.access.request import AccessRequest, ContentVersion, Kept
 from app.access.rules.decision import ANONYMOUS, Identity
+from app.access.rules.facts import Fact
 from app.access.rules.policy import POLICIES, AccessPolicy, Mode
 from app.cache.chunk_cache import ChunkCache
 from app.concurrency.tasks import Tasks
-from app.concurrency.threads import Threads
 from app.containerd.store.inventory import SharedImage
 from app.content.digest import Digest
 from app.content.key import ContentKey
 from app.content.location import BlobInRegistry, ManifestInRegistry
 from app.content.names import Name
 from app.content.requester import Requester
-from app.content.source import NoCollapser
+from app.content.source import ManifestStat, Stat
 from app.errors import ContentUnknown, PeerdError, UpstreamDenied, UpstreamDown
 from app.observability.metrics import Metrics
-from app.resolver.fingerprints import Fingerprints
+from app.upstream.auth.token import LoginState
 from app.upstream.lookup_progress import Probed
+from tests.cache.unopened import unopened_cache
+from tests.support import oci
 
-HOST, REPOSITORY, SIZE, TTL_SECONDS = "reg.test", "team/app", 1000, 300.0
+HOST, REPOSITORY, SIZE, TTL_SECONDS = "reg.test", "team/app", 1000, 30.0
 SCOPE = Name.of_scope(f"{HOST}/{REPOSITORY}")
-MANIFEST, LAYER = Digest.of(b"manifest"), Digest.of(b"layer")
+MANIFEST, OTHER_MANIFEST, LAYER = Digest.of(b"manifest"), Digest.of(b"other manifest"), Digest.of(b"layer")
 IMAGE = ManifestInRegistry(HOST, REPOSITORY, MANIFEST, requester=Requester.NODE)
 INTERVAL_SECONDS = 60.0
 ALICE, BOB = Identity("Basic alice"), Identity("Basic bob")
+
+Part = BlobInRegistry | ManifestInRegistry
 
 
 def held_image(
@@ -55,28 +68,31 @@ def held_image(
         frozenset((root, *layers, *skipped)),
         is_imported,
         documents=frozenset([root]),
+        labelled=downloaded.union(skipped),
         from_host=downloaded.union(skipped),
         from_repository=downloaded,
     )
 
 
-def subject(
-    digest: Digest, client: Identity = ANONYMOUS, *, host: str = HOST, repository: str = REPOSITORY
-) -> AccessRequest[None]:
-    """A request for content of a repository. Any client may have set up another host than HOST."""
+def subject(digest: Digest, client: Identity = ANONYMOUS) -> AccessRequest[None]:
+    """A request for a blob of REPOSITORY."""
     return AccessRequest(
-        location=BlobInRegistry(host, repository, digest, requester=Requester.NODE),
-        scope=Name.of_scope(f"{host}/{repository}"),
+        location=BlobInRegistry(HOST, REPOSITORY, digest, requester=Requester.NODE),
+        scope=SCOPE,
         client=client,
         identities=list(dict.fromkeys((ANONYMOUS, client))),
         digest_version=ContentVersion(ContentKey.of_digest(digest), None),
-        is_trusted=host == HOST,
     )
 
 
 @dataclass
 class Registry:
-    """Upstream. `sizes` has what it reports to each identity that it accepts, and `failure` replaces all answers."""
+    """Upstream. `sizes` has what it reports to each identity that it accepts, and `failure` replaces all responses.
+
+    Attributes:
+        seconds: how long a response takes.
+        at_once_max: the most requests that were waiting for a response at one time.
+    """
 
     sizes: dict[Identity, int] = field(default_factory=dict)
     failure: PeerdError | None = None
@@ -84,34 +100,79 @@ class Registry:
     challenge: str = 'Bearer realm="https://reg.test/token"'
     asked: list[Identity] = field(default_factory=list)
     lacks: set[Digest] = field(default_factory=set)
+    seconds: float = 0.002
+    at_once: int = 0
+    at_once_max: int = 0
 
     async def probe(self, _location: object, _seconds: float) -> Probed:
         return Probed.DOWN if isinstance(self.failure, UpstreamDown) else Probed.UP
 
+    async def size_for(self, identity: Identity, digest: Digest) -> int:
+        self.asked.append(identity)
+        self.at_once += 1
+        self.at_once_max = max(self.at_once, self.at_once_max)
+        try:
+            await asyncio.sleep(self.seconds)
+        finally:
+            self.at_once -= 1
+        if self.failure is not None:
+            raise self.failure
+        if identity == ANONYMOUS and self.anonymous_failure is not None:
+            raise self.anonymous_failure
+        if identity not in self.sizes:
+            raise UpstreamDenied("refused", status=401, challenge=self.challenge)
+        if digest in self.lacks:
+            raise ContentUnknown("not in this repository")
+        return self.sizes[identity]
+
 
 @dataclass
-class _Blob(UpstreamLookup[None]):
+class _Upstream:
+    """The part of `UpstreamSource` that access checks use."""
+
     registry: Registry
-    version: ContentVersion[None]
-    node: Identity | None
+    node: "GatedNode"
 
-    async def ask(self, identity: Identity) -> ContentVersion[None]:
-        self.registry.asked.append(identity)
-        if self.registry.failure is not None:
-            raise self.registry.failure
-        if identity == ANONYMOUS and self.registry.anonymous_failure is not None:
-            raise self.registry.anonymous_failure
-        if identity not in self.registry.sizes:
-            raise UpstreamDenied("refused", status=401, challenge=self.registry.challenge)
-        if self.version.key in map(ContentKey.of_digest, self.registry.lacks):
-            raise ContentUnknown("not in this repository")
-        return replace(self.version, size=self.registry.sizes[identity])
+    def is_trusted(self, registry: str) -> bool:
+        return registry == HOST
 
-    async def node_identity(self) -> Identity | None:
-        return self.node
+    async def stat(self, location: BlobInRegistry, *, client_only: bool) -> Stat:
+        return Stat(await self._size(location, location.digest, client_only), None)
 
-    async def true_size(self, version: ContentVersion[None]) -> int:
-        return SIZE
+    async def manifest_stat(self, location: ManifestInRegistry, *, client_only: bool) -> ManifestStat:
+        digest = Digest.parse(str(location.reference))
+        return ManifestStat(digest, oci.MANIFEST, await self._size(location, digest, client_only))
+
+    async def node_secret(self, _location: Part) -> str | None:
+        return self.node.credential and self.node.credential.secret
+
+    async def login_state(self, _location: Part, **_: object) -> LoginState:
+        return LoginState()
+
+    async def _size(self, location: Part, digest: Digest, client_only: bool) -> int:
+        identity = Identity(location.authorization) if client_only else self.node.credential
+        assert identity is not None
+        return await self.registry.size_for(identity, digest)
+
+
+class _Finder:
+    """Stands in for the resolver. All blobs and manifests have SIZE bytes."""
+
+    def __init__(self, cache: ChunkCache) -> None:
+        self.cache = cache
+
+    async def find(self, _location: Part, **_: object) -> Any:
+        return _FOUND
+
+
+_FOUND = Mock(data=bytes(SIZE), content=Mock(stat=Stat(SIZE, None)))
+
+
+class _PlainFingerprints:
+    """Real fingerprints are slow on purpose."""
+
+    async def of(self, secret: str, _host: str, **_: object) -> str:
+        return secret
 
 
 @dataclass
@@ -126,10 +187,6 @@ class Listed(Kept):
     me: str = ""
     all_replicas: Callable[[], list[str] | None] = lambda: None
     is_page: bool | None = None
-    records: dict[str, AccessRecord] = field(default_factory=dict)
-
-    def record(self, identity: str) -> AccessRecord | None:
-        return self.records.get(identity)
 
     def scopes(self) -> dict[Name, ManifestInRegistry | None]:
         return {} if self.all_replicas() is None else {SCOPE: IMAGE}
@@ -137,14 +194,8 @@ class Listed(Kept):
     def is_ready(self, scope: Name) -> bool:
         return False
 
-    def anonymous_denied_on(self, scope: Name) -> list[str]:
-        return []
-
     def revision(self) -> object:
         return self.all_replicas()
-
-    def is_list_complete(self) -> bool:
-        return True
 
     def replicas(self, scope: Name) -> list[str]:
         return (self.all_replicas() or []) if scope == SCOPE else []
@@ -164,98 +215,101 @@ class Listed(Kept):
     def is_deleted(self, key: ContentKey, scope: Name) -> bool:
         return False
 
-    async def is_at_upstream(self, location: object) -> bool:
+    async def is_at_upstream(self, location: object, *, is_public: bool) -> bool:
         return False
 
 
+@dataclass
+class _Network(Peers):
+    """Lets a node call all other nodes that run."""
+
+    cluster: "Authorizers"
+    me: "GatedNode"
+
+    async def first_report(self, question: Question) -> Report:
+        return await self.reports(question)
+
+    async def reports(self, question: Question, **_: object) -> Report:
+        return self._reports(self._others(), question)
+
+    async def reports_on(self, question: Question, principal: str) -> Report:
+        return self._reports(self._knowing(question.scope, principal), question)
+
+    def may_have(self, question: Question) -> bool:
+        return self._reports(self._others(), question).has_copy
+
+    def knowing(self, scope: Name, principal: str) -> Sequence[str]:
+        return [one.name for one in self._knowing(scope, principal)]
+
+    async def exchange(self, name: str, scope: Name, own: Sequence[Fact]) -> Sequence[Fact] | None:
+        self.cluster.sent.append((name, own))
+        return next((one.replication.serve_exchange(scope, own) for one in self._others() if one.name == name), None)
+
+    async def gets_page(self, name: str, scope: Name) -> bool | None:
+        return await next(one for one in self._others() if one.name == name).kept.gets_page(scope)
+
+    def _others(self) -> list["GatedNode"]:
+        return [one for one in self.cluster.nodes if one is not self.me]
+
+    def _knowing(self, scope: Name, principal: str) -> list["GatedNode"]:
+        return [one for one in self._others() if one.advertised.issuperset(keys_of(scope, principal))]
+
+    def _reports(self, nodes: Iterable["GatedNode"], question: Question) -> Report:
+        return reduce(operator.or_, (one.facts.local.report(question, is_for_peer=True) for one in nodes), Report())
+
+
 class GatedNode:
-    """One node. `images` are in its containerd, and `credential` is its own."""
+    """One node. `credential` is its own."""
 
-    def __init__(self, cluster: "Authorizers", cache: ChunkCache, mode: Mode) -> None:
-        self.name = cache.layout.root.name
-        self.cache = cache
-        self.images: list[SharedImage] = []
-        self.credential: Identity | None = None
-        self.kept = Listed(self.name, cluster.replica_names)
+    def __init__(self, cluster: "Authorizers", name: str, policy: AccessPolicy, credential: Identity | None) -> None:
+        self.name = name
+        self.cache = unopened_cache(cluster.folder / name)
+        self.credential = credential
+        self.kept = Listed(name, cluster.replica_names)
         self._cluster = cluster
-        self._mode = mode
-        self.restart()
+        self._policy = policy
+        self._images: dict[Name, list[SharedImage]] = {}
+        self._loops: list[asyncio.Task[None]] = []
 
-    def restart(self) -> None:
-        """Keep only what is on the disk."""
-        cluster = self._cluster
+    def hold(self, *images: SharedImage) -> None:
+        """Let containerd have these images of REPOSITORY, and no others."""
+        self._images = {SCOPE: list(images)}
+
+    def start(self) -> None:
+        """Start with only what is on the disk."""
+        cluster, tasks = self._cluster, self._cluster.tasks
+        peers, fingerprints = _Network(cluster, self), _PlainFingerprints()
         self.advertised: set[str] = set()
-        self.records = LocalRecords(self.cache, lambda: {SCOPE: self.images}, self.kept, listener=self)
-        self.replicas = AccessListReplication(
-            self.name, self.records, self.kept, cluster, interval_seconds=INTERVAL_SECONDS
+        local = LocalFacts(
+            self.cache, lambda: self._images, self.kept, Repositories({}), is_listed=HOST.__eq__, listener=self
         )
-        self.cluster_records = ClusterRecords(self.records, self, self.replicas, cluster.fingerprints)
-        self._memory = CheckCache(cluster.clock)
-        self._metrics = Metrics("node")
-        self._authorizer = self._new_authorizer(POLICIES[self._mode], TTL_SECONDS)
-        requests = Mock(
-            policy=POLICIES[self._mode],
-            context=Mock(authorizer=self._authorizer, node_identity=AsyncMock(side_effect=lambda _: self.credential)),
-            manifest=lambda image: self._described(image.reference, image.authorization),
-            blob=lambda blob: self._described(blob.digest, blob.authorization),
+        self.store = local.store
+        self.replication = Replication(
+            self.name, self.store, self.kept, peers, tasks, interval_seconds=INTERVAL_SECONDS
         )
-        self.skipped = SkippedParts(requests, lambda: {SCOPE: self.images}, cluster.tasks)
-        self.login = NodeLogin(requests)
+        self.facts = ClusterFacts(local, peers, self.replication, self.kept, fingerprints)
+        self._check_cache = CheckCache(cluster.clock)
+        self.requests = self._online(self._policy)
+        self.authorizer = self.requests.context.authorizer
+        self.skipped = SkippedParts(self.requests, tasks)
+        self.public_images = PublicImages(self.requests, self.skipped)
+        self.login = NodeLogin(self.requests)
+        self._loops = [
+            asyncio.create_task(self.replication.run()),
+            asyncio.create_task(self.replication.repeat_denials()),
+        ]
+        cluster.nodes.append(self)
 
-    def _described(self, digest: Digest, authorization: str | None) -> tuple[AccessRequest[None], _Blob]:
-        return subject(digest, Identity(authorization)), self._lookup(digest)
+    async def stop(self) -> None:
+        self._cluster.nodes.remove(self)
+        for loop in self._loops:
+            loop.cancel()
+        await asyncio.wait(self._loops)
+        assert all(loop.cancelled() for loop in self._loops), self._loops
 
-    def _new_authorizer(self, policy: AccessPolicy, ttl_seconds: float) -> Authorizer:
-        cluster = self._cluster
-        return Authorizer(
-            policy,
-            self.cluster_records,
-            self._memory,
-            OutageDetector(cluster.registry.probe, tasks=cluster.tasks, ttl_seconds=TTL_SECONDS, clock=cluster.clock),
-            collapser=NoCollapser(),
-            metrics=self._metrics,
-            ttl_seconds=ttl_seconds,
-            clock=cluster.clock,
-            kept=self.kept,
-        )
-
-    def offline(self, role: ClientRole, dry_run: DryRun, _names: object) -> DryRunClient:
-        authorizer = OfflineAuthorizer(
-            role.policy(POLICIES[self._mode]), dry_run, self.cluster_records, self.kept, self._metrics
-        )
-        return DryRunClient(Mock(authorizer=authorizer), role.authorization)
-
-    def online(self, role: ClientRole) -> DryRunClient:
-        return DryRunClient(
-            Mock(authorizer=self._new_authorizer(role.policy(POLICIES[self._mode]), 0.0)), role.authorization
-        )
-
-    async def check(self, *, is_online: bool = False, is_missing: bool = False) -> Servable | Unservable:
-        """Check MANIFEST and LAYER as their holder."""
-
-        async def pull(client: DryRunClient) -> None:
-            authorizer = client.access.authorizer
-            node = self.credential if authorizer.policy.uses_node_credential else None
-            for digest in (MANIFEST, LAYER):
-                await authorizer.authorize(
-                    subject(digest, Identity(client.authorization)), replace(self._lookup(digest), node=node)
-                )
-
-        roles = await self.login.roles(IMAGE, is_missing=is_missing)
-        copy = CheckedCopy(scope=SCOPE, names={}, roles=roles, is_for_pods=False, is_online=is_online)
-        copies = ReadinessCheck(POLICIES[self._mode], self.cluster_records, self.kept, self)
-        access, self.kept.records = await copies.check(copy, self.kept.records, pull)
-        return access
-
-    async def reports(
-        self, key: ContentKey, scope: Name, host: str, *, thorough: bool, **_: object
-    ) -> list[AccessReport]:
-        others = [one.records.report(key, scope, host) for one in self._cluster.nodes if one is not self]
-        return others[: self._cluster.asked_max if thorough else 1]
-
-    async def reports_with(self, key: ContentKey, scope: Name, host: str, keys: Sequence[str]) -> list[AccessReport]:
-        matching = (one for one in self._cluster.nodes if one is not self and one.advertised.issuperset(keys))
-        return [one.records.report(key, scope, host) for one in matching]
+    async def restart(self) -> None:
+        await self.stop()
+        self.start()
 
     def advertise(self, keys: Iterable[str]) -> None:
         self.advertised.update(keys)
@@ -266,69 +320,140 @@ class GatedNode:
     async def admits(
         self, digest: Digest, client: Identity = ANONYMOUS, *, host: str = HOST, repository: str = REPOSITORY
     ) -> bool:
-        asked = subject(digest, client, host=host, repository=repository)
-        asked = replace(asked, location=replace(asked.location, requester=self._authorizer.policy.requester))
+        """Request a blob, or MANIFEST or OTHER_MANIFEST, without beginning a pull."""
+        return await self._admits(_part(digest, client.authorization, host, repository))
+
+    async def pulls(self, client: Identity = ANONYMOUS, *, repository: str = REPOSITORY) -> bool:
+        """Pull MANIFEST and LAYER."""
+        first = replace(IMAGE, repository=repository, authorization=client.authorization, begins_pull=True)
+        return await self._admits(first) and await self.admits(LAYER, client, repository=repository)
+
+    async def may_copy(self, digest: Digest, *, repository: str = REPOSITORY, takes_imports: bool = False) -> bool:
+        """Whether the node may keep or unpack a blob without asking upstream."""
+        request, lookup = self.requests.part(_part(digest, None, HOST, repository))
+        return await self.facts.authorize_copy(request, lookup.key, takes_imports=takes_imports)
+
+    async def check(self, *, is_online: bool = False, is_missing: bool = False) -> Servable | Unservable:
+        """Check MANIFEST and LAYER as their holder."""
+
+        async def pull(client: DryRunClient) -> None:
+            requests = client.access.requests
+            for digest in (MANIFEST, LAYER):
+                await requests.context.authorizer.authorize(*requests.part(_part(digest, client.authorization)))
+
+        roles = await self.login.roles(IMAGE, is_missing=is_missing)
+        copy = CheckedCopy(scope=SCOPE, names={}, roles=roles, is_for_pods=False, is_online=is_online)
+        return await ReadinessCheck(self._policy, self.facts, self).check(copy, pull)
+
+    def offline(self, role: ClientRole, copy: CheckedCopy) -> tuple[DryRunClient, DryRun]:
+        common = role.policy(self._policy), self.facts, CheckCache(self._cluster.clock), self.kept, _METRICS, 0.0
+        dry_run = DryRun(*common, is_online=copy.is_online)
+        requests = self._requests(OfflineAuthorizer(*common, EndlessOutage(), dry_run))
+        return DryRunClient(Mock(requests=requests), role.authorization), dry_run
+
+    def online(self, role: ClientRole) -> DryRunClient:
+        return DryRunClient(Mock(requests=self._online(role.policy(self._policy))), role.authorization)
+
+    async def _admits(self, part: Part) -> bool:
         try:
-            await self._authorizer.authorize(asked, self._lookup(digest))
+            await self.authorizer.authorize(*self.requests.part(part))
         except PeerdError:
             return False
         return True
 
-    async def learn(self, location: ManifestInRegistry) -> None:
-        assert isinstance(location.reference, Digest)
-        await self._authorizer.learn(subject(location.reference), self._lookup(location.reference))
+    def _online(self, policy: AccessPolicy) -> Requests:
+        cluster = self._cluster
+        common = policy, self.facts, self._check_cache, self.kept, _METRICS, TTL_SECONDS
+        outages = OutageDetector(cluster.registry.probe, tasks=cluster.tasks, ttl_seconds=0.0, clock=cluster.clock)
+        return self._requests(Authorizer(*common, outages, Fallbacks(*common)))
 
-    async def copy_grants(self, digest: Digest) -> None:
-        await self._authorizer.cluster_records.copy_grants(ContentKey.of_digest(digest), SCOPE, HOST)
+    def _requests(self, authorizer: Authorizer) -> Requests:
+        finder, upstream = _Finder(self.cache), _Upstream(self._cluster.registry, self)
+        return Requests(authorizer.policy, LookupContext(authorizer, finder, finder, upstream, None), Repositories({}))
 
-    def _lookup(self, digest: Digest) -> _Blob:
-        return _Blob(self._cluster.registry, ContentVersion(ContentKey.of_digest(digest), None), self.credential)
+
+_METRICS = Metrics("node")
+
+
+def _part(digest: Digest, authorization: str | None, host: str = HOST, repository: str = REPOSITORY) -> Part:
+    kind = ManifestInRegistry if digest in (MANIFEST, OTHER_MANIFEST) else BlobInRegistry
+    return kind(host, repository, digest, authorization, requester=Requester.NODE)
 
 
 @dataclass
 class Authorizers:
-    """A cluster. REPOSITORY is kept unless `replicas` is None. A node asks the first `asked_max` others, or all."""
+    """A cluster. REPOSITORY is kept unless `replicas` is None.
+
+    Attributes:
+        sent: the receiver and the facts of each exchange that a node has begun.
+    """
 
     folder: Path
-    stack: AsyncExitStack
-    threads: Threads
     tasks: Tasks
     registry: Registry = field(default_factory=Registry)
-    fingerprints: Fingerprints = field(default_factory=Fingerprints)
     nodes: list[GatedNode] = field(default_factory=list)
     replicas: list[GatedNode] | None = None
-    asked_max: int | None = None
-    now: float = 1000.0
+    sent: list[tuple[str, Sequence[Fact]]] = field(default_factory=list)
+    now: float = 1_800_000_000.0
     started: int = 0
 
-    def clock(self) -> float:
-        return self.now
+    def __post_init__(self) -> None:
+        self._loop = asyncio.get_running_loop()
 
-    async def node(self, mode: Mode = Mode.AUTO) -> GatedNode:
+    def clock(self) -> float:
+        return self.now + self._loop.time()
+
+    def node(self, mode: Mode = Mode.AUTO, credential: Identity | None = None, **policy: bool) -> GatedNode:
         """Add a node."""
         self.started += 1
-        opening = ChunkCache(
-            self.folder / str(self.started), quota=1 << 20, chunk_size=4096, threads=self.threads
-        ).open()
-        self.nodes.append(GatedNode(self, await self.stack.enter_async_context(opening), mode))
-        return self.nodes[-1]
+        node = GatedNode(self, str(self.started), replace(POLICIES[mode], **policy), credential)
+        node.start()
+        return node
+
+    def replica(self, credential: Identity | None = None) -> GatedNode:
+        """Add a node that keeps MANIFEST and LAYER."""
+        node = self.node(credential=credential)
+        self.replicas = [*(self.replicas or ()), node]
+        return node
 
     def replica_names(self) -> list[str] | None:
-        return None if self.replicas is None else [one.name for one in self.replicas]
+        return None if self.replicas is None else [one.name for one in self.replicas if one in self.nodes]
 
-    async def exchange(self, name: str, scope: Name, own: AccessList) -> AccessList | None:
-        return next((one.replicas.serve_exchange(scope, own) for one in self.nodes if one.name == name), None)
-
-    async def gets_page(self, name: str, scope: Name) -> bool | None:
-        return await next(one for one in self.nodes if one.name == name).kept.gets_page(scope)
+    def accept(self, *identities: Identity) -> None:
+        """Upstream accepts only these from now on, and no verdict is fresh."""
+        self.now += TTL_SECONDS
+        self.registry.sizes = dict.fromkeys(identities, SIZE)
+        self.registry.failure = None
 
     def begin_outage(self) -> None:
-        """After all remembered consent has expired."""
+        """After all verdicts have ceased to be fresh."""
         self.now += TTL_SECONDS
         self.registry.failure = UpstreamDown("no connection")
+
+    async def visit(self, client: Identity, digest: Digest | None = None) -> bool:
+        """Pull, or request one digest, on a new node that is deleted a moment later."""
+        node = self.node()
+        is_admitted = await (node.pulls(client) if digest is None else node.admits(digest, client))
+        await asyncio.sleep(0.1)
+        await node.stop()
+        return is_admitted
+
+    async def in_outage(self, *clients: Identity) -> list[bool]:
+        """Whether each client can pull on a new node during an outage."""
+        self.begin_outage()
+        return [await self.visit(one) for one in clients]
+
+    async def settled(self) -> None:
+        """Wait for the requests that nodes send in the background."""
+        while len(self.tasks):
+            await asyncio.sleep(0.1)
 
 
 @asynccontextmanager
 async def running_authorizers(folder: Path) -> AsyncIterator[Authorizers]:
-    async with Threads() as threads, AsyncExitStack() as stack, Tasks() as tasks:
-        yield Authorizers(folder, stack, threads, tasks)
+    async with Tasks() as tasks:
+        cluster = Authorizers(folder, tasks)
+        with patch("time.time", cluster.clock):
+            yield cluster
+            for node in list(cluster.nodes):
+                await node.stop()

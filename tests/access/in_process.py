@@ -9,8 +9,6 @@ from unittest.mock import patch
 from anyio.from_thread import BlockingPortal, start_blocking_portal
 
 from app.assembly import running
-from app.content.location import Requested
-from app.content.source import NoCollapser
 from app.doctor.health import Health
 from app.main import application
 from app.server.handover import Handover, Inherited
@@ -47,10 +45,6 @@ class LocalNode:
     def ask(self, target: str, *, method: str = "GET", headers: Mapping[str, str] | None = None) -> Reply:
         with Wire("127.0.0.1", self.settings.http_addr.port) as wire:
             return wire.ask(target, method=method, headers=headers)
-
-    def public_size(self, location: Requested) -> int | None:
-        """The response to a peer that asks whether content is public."""
-        return self._portal.call(self._node.access.public_size, location, NoCollapser())
 
     @property
     def health(self) -> Health:
