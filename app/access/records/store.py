@@ -12,6 +12,7 @@ from app.access.rules.facts import (
     Contains,
     Fact,
     Facts,
+    Outcome,
     Verdict,
     without_future,
 )
@@ -22,9 +23,8 @@ from app.content.names import Name
 from app.migrations.unscoped_facts import UNKNOWN_SCOPE
 
 FACTS_MAX = 20_000
-"""How many facts that are not in use a node stores in each of three groups: of scopes in which a principal has lost its
-access, of other scopes with a grant, and of the rest. So requests for made-up names displace neither a grant nor a
-revocation. A small cache quota lowers the limit."""
+"""How many facts that are not in use a node stores in each of a few groups (`_group`). So requests for made-up names or
+digests displace neither a grant nor a revocation, and files displace no images. A small cache quota lowers the limit."""
 
 _FACTS_PER_BLOCK = 4
 
@@ -128,18 +128,14 @@ class FactStore:
     def _trim(self) -> None:
         """Delete the facts that are not in use and beyond the limit of their group, the least recent scopes first."""
         scopes, contents = self._in_use()
-        unused: list[tuple[int, Name, list[Fact]]] = []
+        unused: defaultdict[tuple[Name, bool], list[Fact]] = defaultdict(list)
         for scope, known in self._scopes.items():
             is_used = scope in scopes or any(one.content in contents for one in known)
-            if facts := [one for one in known if one.content not in contents and (one.content or not is_used)]:
-                unused.append((max(one.date for one in facts), scope, facts))
-        counts = Counter[tuple[bool, bool]]()
-        for _, scope, facts in sorted(unused, key=lambda one: one[0], reverse=True):
-            known = self._scopes[scope]
-            is_revoked = any(
-                one.outcome in DENYING and known.was_allowed(one.principal) for one in known.all_verdicts()
-            )
-            group = is_revoked, any(one.is_grant for one in facts)
+            for fact in (one for one in known if one.content not in contents and (one.content or not is_used)):
+                unused[scope, _may_be_made_up(known, fact)].append(fact)
+        counts = Counter[tuple[bool, ...]]()
+        for (scope, is_made_up), facts in sorted(unused.items(), key=lambda item: -max(one.date for one in item[1])):
+            group = () if is_made_up else _group(self._scopes[scope], facts)
             counts[group] += len(facts)
             if counts[group] > self._limit:
                 self._change(scope, removed=facts)
@@ -197,6 +193,21 @@ class FactStore:
             self.revision += 1
         if old[0] != new[0] and name != THIS_NODE:
             (self._listener.advertise if new[0] else self._listener.withdraw)(keys_of(scope, name))
+
+
+def _may_be_made_up(known: Facts, fact: Fact) -> bool:
+    """Return whether a fact is a 404 for a digest that the scope is not known to contain."""
+    is_404 = isinstance(fact, Verdict) and fact.outcome is Outcome.MISSING
+    return is_404 and bool(fact.content) and not any(one.is_grant for one in known.about(fact.content))
+
+
+def _group(known: Facts, unused: Collection[Fact]) -> tuple[bool, ...]:
+    """Return whether a scope has a revocation, and whether some of its facts are grants, and are about digests."""
+    return (
+        any(one.outcome in DENYING and known.was_allowed(one.principal) for one in known.all_verdicts()),
+        any(one.is_grant for one in unused),
+        any(isinstance(one, Contains) and one.host for one in unused),
+    )
 
 
 def _subject(fact: Fact) -> tuple[bool, str]:
