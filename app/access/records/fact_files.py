@@ -34,18 +34,20 @@ UNSAVED_MAX = 4096
 """How many lines that the disk has refused wait for the next write."""
 
 _SCOPED: Final = TypeAdapter(Scoped)
-_SEALED: Final = re.compile(rb"(.*)~(.{8})", re.DOTALL)
+_SEALED: Final = re.compile(rb"(.*)(?:~|(?<=]).)(.{8})", re.DOTALL)  # The `~` itself may be damaged.
 _HASH: Final = re.compile(rb"[0-9a-f]{32,64}")
 
 
 class FactFiles:
     """The folder with this node's facts. No method raises OSError.
 
-    `lines` is the number of lines in all files, including outdated ones.
+    `lines` is the number of lines in all files, including outdated ones. `is_damaged` says whether `read` has found a
+    damaged line.
     """
 
     def __init__(self, cache: ChunkCache) -> None:
         self.lines = 0
+        self.is_damaged = False
         self._cache = cache
         self._folder = cache.layout.facts
         self._sizes: dict[Path, int] = {}
@@ -72,6 +74,7 @@ class FactFiles:
                 found.append(_SCOPED.validate_json(sealed[1] if _sealed(sealed[1]) == sealed[0] else b""))
             except ValueError:
                 log.warning("a damaged line in %s is ignored", self._folder)
+                self.is_damaged = True
                 doubtful.update(one.decode() for one in _HASH.findall(sealed[1]))
         return [
             (scope, fact) for scope, fact in found if not fact.is_grant or doubtful.isdisjoint((scope, fact.principal))

@@ -24,7 +24,7 @@ from app.migrations.unscoped_facts import UNKNOWN_SCOPE
 
 FACTS_MAX = 20_000
 """How many facts that are not in use a node stores in each of a few groups (`_group`). So requests for made-up names or
-digests displace neither a grant nor a revocation, and files displace no images. A small cache quota lowers the limit."""
+digests displace neither a grant nor a revocation, and files displace no images. A small quota lowers the limit."""
 
 _FACTS_PER_BLOCK = 4
 
@@ -72,6 +72,8 @@ class FactStore:
         for identity, facts in stored.items():
             self._change(Name(identity), facts)
         self._tidy_at = 2 * sum(1 for _ in self._all()) + self._limit // 10
+        if self._files.is_damaged:  # Or the line would cost the same grants again at each start.
+            self._is_untidy.set()
 
     def of(self, scope: Name) -> Facts:
         """Return the facts about a scope. The caller must not change them."""
