@@ -26,7 +26,7 @@ from tests.support.hosted import GOSSIP_PORT, PEER_PORT, running_hosted_nodes
 from tests.support.releases import program_of
 
 ROUNDS, REQUESTS = 5, 200
-PATH = f"{content_path(ContentKey('url:absent'))}/stat"
+PATH = content_path(ContentKey("url:absent"), "stat")
 
 
 def main() -> None:

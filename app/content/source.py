@@ -77,6 +77,8 @@ class Content:
         is_for_containerd: whether the client is containerd, and this node can read the file that containerd stores.
         is_verified_by_client: whether containerd's content store is about to write the whole blob, and so will verify
             its digest. The `User-Agent` does not show that, because other programs use containerd's library.
+        is_unproven: whether only the word of `location`'s host says that it has the digest. A copy that another host
+            delivers meanwhile must then not be used.
     """
 
     key: ContentKey
@@ -88,6 +90,7 @@ class Content:
     is_background: bool = False
     is_for_containerd: bool = False
     is_verified_by_client: bool = False
+    is_unproven: bool = False
 
     @property
     def requester(self) -> Requester:

@@ -143,6 +143,7 @@ class Cluster:
             zone_of=zone_of,
             me=settings.node_name,
             zone=settings.zone or "",
+            vouches=access_control.facts.local.vouches,
             store=self._shared,
             more=[
                 *CollapsingRoutes(

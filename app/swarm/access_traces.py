@@ -25,7 +25,7 @@ from app.cache.layout import CHECKSUM_SIZE, FRAGMENT_BYTES
 from app.cache.open_file import Slice
 from app.concurrency.threads import Threads
 from app.content.byte_range import chunk_range
-from app.content.key import ContentKey, common_name
+from app.content.key import common_name
 from app.content.source import Content, PeerTrace
 from app.download.random_reads import BATCH_FRAGMENTS_MAX
 from app.errors import SourceLied
@@ -58,13 +58,13 @@ async def check_anew(cache: ChunkCache, entry: Entry, index: int) -> bool:
 
 async def find_trace(peers: Peers, content: Content) -> PeerTrace | None:
     """Return the order in which a program has read the blob on a peer, or None if no peer sends such a trace."""
+    path = protocol.content_path(content.key, protocol.ORDER, is_unproven=content.is_unproven)
+
+    async def ask(member: Member) -> PeerTrace | None:
+        order = await peers.document(member, path, lambda text: parse_fragments(text, content.size))
+        return _RemoteTrace(peers, member, content, order) if order else None
+
     for key in keys_of(content):
-        path = f"{protocol.content_path(key)}/{protocol.ORDER}"
-
-        async def ask(member: Member, key: ContentKey = key, path: str = path) -> PeerTrace | None:
-            order = await peers.document(member, path, lambda text: parse_fragments(text, content.size))
-            return _RemoteTrace(peers, member, key, content.size, order) if order else None
-
         holders = peers.holders((advertised.whole(key), advertised.partial(key, 0)), path)
         if (trace := await asking.first(holders[:ASKED_MAX], ask, peers.delays.next_seconds)) is not None:
             return trace
@@ -75,15 +75,14 @@ async def find_trace(peers: Peers, content: Content) -> PeerTrace | None:
 class _RemoteTrace:
     peers: Peers
     member: Member
-    key: ContentKey
-    size: int
+    content: Content
     order: Sequence[int]
 
     async def fetch(self, fragments: Sequence[int]) -> list[memoryview]:
         def divide(body: bytes) -> list[memoryview]:
             data = memoryview(body)[CHECKSUM_SIZE:]
             found = []
-            sizes = [len(chunk_range(fragment, self.size, FRAGMENT_BYTES)) for fragment in fragments]
+            sizes = [len(chunk_range(fragment, self.content.size, FRAGMENT_BYTES)) for fragment in fragments]
             if len(data) != sum(sizes) or checksum_of(data) != body[:CHECKSUM_SIZE]:
                 raise SourceLied("sent parts with a wrong length or checksum")
             for size in sizes:
@@ -91,7 +90,7 @@ class _RemoteTrace:
                 data = data[size:]
             return found
 
-        path = f"{protocol.content_path(self.key)}/{protocol.FRAGMENTS}"
+        path = protocol.content_path(self.content.key, protocol.FRAGMENTS, is_unproven=self.content.is_unproven)
         return await self.peers.post(self.member, path, json.dumps(fragments).encode(), divide)
 
 
@@ -103,7 +102,7 @@ class TraceRoutes:
     """
 
     cache: ChunkCache
-    find: Callable[[str], Entry | None]
+    find: Callable[[Request], Entry | None]
     admission: Admission
     threads: Threads
     uploaded: Callable[[str, int], None]
@@ -117,11 +116,11 @@ class TraceRoutes:
         ]
 
     async def _get_order(self, request: Request, _body: bytes) -> bytes | str:
-        entry = self.find(request.path_params["key"])
+        entry = self.find(request)
         return "[]" if entry is None else entry.access_trace.to_json()
 
     async def _get_fragments(self, request: Request, wanted: bytes) -> Response | None:
-        if (entry := self.find(request.path_params["key"])) is None:
+        if (entry := self.find(request)) is None:
             return None
         if len(fragments := parse_fragments(wanted, entry.meta.size)) > BATCH_FRAGMENTS_MAX:
             raise ValueError(f"more than {BATCH_FRAGMENTS_MAX} parts")

@@ -13,6 +13,9 @@ Nodes share chunks during a rolling upgrade, so the requests for chunks must als
     POST /contents/<key>/parts   For a JSON list of fragments: one checksum for all of them, and then their bytes.
     GET  /names/<identity>       JSON: the remembered resolution of a tag or URL.
 
+A request for the key `<digest>@<host>` is also served from the verified copy of that digest. With the query `unproven`,
+that happens only if the copy came from that host, or is public, because any host can claim any digest.
+
 A blob's failover lease (`policy.failover`) is the lease for the first byte of the key `detour:<its common name>`.
 `app.peer_rpc` has the requests that are not about chunks.
 
@@ -63,6 +66,8 @@ NAME_ROUTE = "/names/{identity}"
 LEASE, STAT, ORDER, FRAGMENTS = "lease", "stat", "order", "parts"
 """The last segments of the paths `/contents/<key>/…`. They request a chunk's lease, a blob's size and media type, the
 order in which a blob was read, and fragments (small ranges) of a blob."""
+
+UNPROVEN = "unproven"
 
 CERTIFICATE_SUFFIX = ".peerd"
 """The suffix after a node's name in its certificate."""
@@ -149,9 +154,10 @@ def hold_seconds(response_seconds: float) -> float:
 
 
 @lru_cache(maxsize=64)  # Each request for a chunk needs it.
-def content_path(key: ContentKey) -> str:
-    """Return the path for a blob's chunks. The blob's other paths begin with this path."""
-    return f"{CONTENTS_PREFIX}{quote(key.text, safe=':@')}"
+def content_path(key: ContentKey, what: str = "", *, is_unproven: bool = False) -> str:
+    """Return the request target for a blob's chunks, or for the path that has `what` after the blob's key."""
+    path = f"{CONTENTS_PREFIX}{quote(key.text, safe=':@')}{what and '/'}{what}"
+    return f"{path}?{UNPROVEN}" if is_unproven else path
 
 
 def content_route(what: str) -> str:

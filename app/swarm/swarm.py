@@ -222,7 +222,15 @@ class Swarm:
             elif stop > chunks.start:
                 # Request only one byte, because an owner that has the chunk sends the bytes instead of a lease.
                 first = ByteRange(chunks.start * size, chunks.start * size + 1)
-                request = ChunkRequest(owner, view.content.key, view.name, first, without, lease_until=stop * size)
+                request = ChunkRequest(
+                    owner,
+                    view.content.key,
+                    view.name,
+                    first,
+                    without,
+                    lease_until=stop * size,
+                    is_unproven=view.content.is_unproven,
+                )
                 stop = min(stop, chunk_count(await self._peers.leased_until(request), size))
         return stop
 
@@ -393,15 +401,25 @@ class _ClusterView:
         which key the peer uses, because a match may be a false positive.
         """
         size = self.content.size
-        key = self.content.key
         span = chunk_range(chunk, size, self._chunk_size)
-        wait = protocol.hold_seconds(seconds) if self._demand.awaited else 0.0
+        request = partial(
+            ChunkRequest,
+            member,
+            self.content.key,
+            self.name,
+            without=without,
+            response_seconds=seconds,
+            wait_seconds=protocol.hold_seconds(seconds) if self._demand.awaited else 0.0,
+            index=chunk,
+            is_unproven=self.content.is_unproven,
+        )
         if self.block is not None:
-            return ChunkRequest(member, key, self.name, self.block, without, seconds, span.start, wait, index=chunk)
+            return request(self.block, block_of=span.start)
         if self.content.is_following:
-            return ChunkRequest(member, key, self.name, span, without, seconds, None, wait, index=chunk)
-        bits = protocol.write_bits(self._demand.own_chunks(), chunk_count(size, self._chunk_size), chunk)
-        return ChunkRequest(member, key, self.name, span, without, seconds, None, wait, index=chunk, held=bits)
+            return request(span)
+        return request(
+            span, held=protocol.write_bits(self._demand.own_chunks(), chunk_count(size, self._chunk_size), chunk)
+        )
 
     def _holders(self, text_of: Callable[[ContentKey], str], lacking: Container[str]) -> Iterator[str]:
         for key in keys_of(self.content):

@@ -229,6 +229,7 @@ async def listener(tmp_path: Path) -> AsyncIterator[PeerListener]:
             zone_of=lambda _: "",
             me="node-0",
             zone="",
+            vouches=lambda _digest, _host: False,
         )
 
 

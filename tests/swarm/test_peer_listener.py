@@ -50,6 +50,7 @@ def listener_of(
         zone_of=lambda _: "",
         me="node-0",
         zone="",
+        vouches=lambda _digest, host: host == "reg.test",
     )
 
 

@@ -178,15 +178,15 @@ class BlobLookup(_ByDigest[Location, Stat, Found]):
         return (await self.find(version)).content.stat.size
 
     async def _find(self, version: ContentVersion[Stat | None]) -> Found:
-        apart = self._location.host if await self._is_apart() else None
-        return await self._context.blob_finder.find(self._location, reported=version.details, apart=apart)
-
-    async def _is_apart(self) -> bool:
-        """Return whether the blob must be downloaded from the requested host, even if the cluster has a copy."""
-        if self._context.blob_finder.cache.get(ContentKey.apart(self._digest, self._location.host)) is not None:
-            return True
+        finder, host = self._context.blob_finder, self._location.host
+        find = partial(finder.find, self._location, reported=version.details)
+        if finder.cache.get(ContentKey.apart(self._digest, host)) is not None:
+            return await find(apart=host)
         origin = await self._context.authorizer.facts.origin(self._question)
-        return not origin.is_vouched and (origin.has_copy or not self._is_listed)
+        if not origin.is_vouched and (origin.has_copy or not self._is_listed):
+            return await find(apart=host)
+        found = await find()
+        return replace(found, content=replace(found.content, is_unproven=not origin.is_vouched))
 
 
 @dataclass(frozen=True, slots=True)

@@ -82,7 +82,8 @@ class ClusterFacts:
         for ask in (self.peers.first_report, self.peers.reports):
             if not report.is_vouched and self.peers.may_have(question):
                 report |= await ask(question)
-        return self._noted(question, report)
+        # A copy may have arrived while the peers were asked.
+        return self._noted(question, report if report.is_vouched else report | self.local.report(question))
 
     def _noted(self, question: Question, report: Report) -> Report:
         if report.is_vouched:

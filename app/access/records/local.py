@@ -113,6 +113,12 @@ class LocalFacts:
             is_public = self.store.of(scope).shown(content_id(ContentKey.of_digest(image.root)), PUBLIC) is not None
             yield Contains(content, PUBLIC if is_public else SOME_CREDENTIAL, UNDATED)
 
+    def vouches(self, digest: Digest, host: str) -> bool:
+        """Return whether this node has a copy of a digest that may be served for `host`, in any repository."""
+        held = [image for _, image in self.images_with(digest) if digest in image.blobs]
+        is_here = bool(held) or self._cache.get(ContentKey.of_digest(digest)) is not None
+        return is_here and self._is_vouched(digest, held, host)
+
     def _is_vouched(self, digest: Digest, held: Sequence[SharedImage], host: str) -> bool:
         """Return whether this node's copy of a digest came from `host`, or from the host of a public scope with it."""
         key = ContentKey.of_digest(digest)

@@ -202,7 +202,7 @@ class SharedBlobs:
 
     def candidates(self, content: Content, chunk: int) -> Iterator[Candidate]:
         """Yield containerd as the source of a chunk, if it shares the blob and the blob can be read now."""
-        if content.digest is not None and self._store.can_serve(content):
+        if content.digest is not None and not content.is_unproven and self._store.can_serve(content):
             yield _ContainerdCandidate(self._store, self, content.digest, chunk)
 
     # For other nodes, if containerd's files cannot be read

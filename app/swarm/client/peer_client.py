@@ -85,6 +85,7 @@ class ChunkRequest:
         lease_until: if set, the request also asks for the leases of the following chunks, up to this byte offset.
         index: the number of the chunk.
         held: which chunks of the blob this node has, as encoded by `protocol.write_bits`.
+        is_unproven: see `Content`.
     """
 
     member: Member
@@ -98,6 +99,7 @@ class ChunkRequest:
     lease_until: int | None = None
     index: int = 0
     held: str = ""
+    is_unproven: bool = False
 
 
 class PeerUnreachable(SourceUnavailable):
@@ -222,11 +224,11 @@ class PeerClient:
         progress_sink.began = time.perf_counter()
         chunk = request.chunk
         headers = _chunk_headers(request, span)
-        path = protocol.content_path(request.key)
+        what = "" if request.without is None else protocol.LEASE
+        path = protocol.content_path(request.key, what, is_unproven=request.is_unproven)
         body = None
         if request.without is not None:
             lease = {"without": sorted(request.without), "chunk": request.block_of, "until": request.lease_until}
-            path = f"{path}/{protocol.LEASE}"
             body = json.dumps(lease).encode()
         with self._answer(request.member, path, headers, body, SILENCE_SECONDS, handle=progress_sink) as response:
             served = _chunks_in(response, chunk, span)

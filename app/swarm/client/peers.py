@@ -188,9 +188,7 @@ class Peers:
         return any([await self._stat(key, advertised.whole(key)) is not None for key in keys])
 
     async def _stat(self, key: ContentKey, *texts: str) -> protocol.BlobStat | None:
-        return await self._ask(
-            texts, f"{protocol.content_path(key)}/{protocol.STAT}", protocol.BlobStat.model_validate_json
-        )
+        return await self._ask(texts, protocol.content_path(key, protocol.STAT), protocol.BlobStat.model_validate_json)
 
     async def resolve(self, name: Name) -> Resolution | None:
         """Ask peers what the tag or URL `name` resolves to. Return the first response, or None if there is none."""

@@ -24,6 +24,7 @@ from app.cache.open_file import Slice
 from app.concurrency.threads import Threads
 from app.containerd.store import SharedBlobs
 from app.content.byte_range import ByteRange, ContentRange
+from app.content.digest import Digest
 from app.content.key import ContentKey, common_name
 from app.content.names import Name, Resolution
 from app.download.downloader import Downloader
@@ -65,6 +66,7 @@ class _Asked:
         asker: the name of the asking node.
         until: the byte offset up to which later chunks may be sent too, or 0 if only `span` is wanted.
         wait_seconds: how long this node may delay its response while the chunk is arriving. 0 if no client waits.
+        is_exact: whether only the entry with `key` may be used, and no verified copy with the same digest.
         held_seconds: how long this node has delayed its response.
     """
 
@@ -73,6 +75,7 @@ class _Asked:
     asker: str
     until: int
     wait_seconds: float
+    is_exact: bool
     held_seconds: float = 0.0
 
 
@@ -80,7 +83,8 @@ class PeerListener:
     """The ASGI application for `--peer-addr`.
 
     `cache` provides the cached chunks, and also containerd's blobs if their files can be read directly. If they cannot,
-    `store` provides containerd's blobs. `more` has further routes to serve.
+    `store` provides containerd's blobs. `vouches` returns whether this node's copy of a digest may be served for a
+    host. `more` has further routes to serve.
     """
 
     def __init__(
@@ -97,6 +101,7 @@ class PeerListener:
         zone_of: Callable[[str], str | None],
         me: str,
         zone: str,
+        vouches: Callable[[Digest, str], bool],
         store: SharedBlobs | None = None,
         more: Sequence[Route] = (),
     ) -> None:
@@ -112,11 +117,12 @@ class PeerListener:
         self._zone_of = zone_of
         self._me = me
         self._zone = zone
+        self._vouches = vouches
         self._routes = Router(
             routes=[
                 route("GET", protocol.content_route(protocol.STAT), self._get_stat),
                 route("GET", protocol.NAME_ROUTE, self._get_name),
-                *TraceRoutes(cache, self._entry, admission, threads, self._count).routes,
+                *TraceRoutes(cache, self._entry_for, admission, threads, self._count).routes,
                 *more,
             ]
         )
@@ -141,7 +147,7 @@ class PeerListener:
             await Response(status_code=416)(scope, receive, send)
             return
         wait_seconds = min((protocol.parse_count(wait) or 0) / 1000, protocol.WAIT_SECONDS_MAX)
-        asked = _Asked(key, span, asker, protocol.parse_count(until) or 0, wait_seconds)
+        asked = _Asked(key, span, asker, protocol.parse_count(until) or 0, wait_seconds, self._is_exact(key, scope))
         if bits and (entry := self._entry(key)) is not None and self._downloader.pending(entry):
             with contextlib.suppress(ValueError):
                 self._bitfields.learn(common_name(key), asker, protocol.read_bits(bits))
@@ -149,6 +155,17 @@ class PeerListener:
         if asked.held_seconds:
             response.raw_headers.append((protocol.WAIT_HEADER.encode(), b"%d" % (1000 * asked.held_seconds)))
         await response(scope, receive, send)
+
+    def _is_exact(self, key: str, scope: Any) -> bool:
+        """Return whether a request must not be served from the verified copy of its digest (`protocol.UNPROVEN`)."""
+        text, _, host = key.partition("@")
+        if scope["query_string"] != protocol.UNPROVEN.encode() or not host:
+            return False
+        return (digest := Digest.if_valid(text)) is None or not self._vouches(digest, host)
+
+    def _entry_for(self, request: Request) -> Entry | None:
+        key = request.path_params["key"]
+        return self._cache.get(ContentKey(key)) if self._is_exact(key, request.scope) else self._entry(key)
 
     def _entry(self, key: str) -> Entry | None:
         """Return the cache entry for a key, or None if there is none.
@@ -190,7 +207,11 @@ class PeerListener:
         except ValueError as error:
             return Response(f"invalid lease request: {error}", 400)
         try:
-            entry = await self._entry_with(asked.key, asked.span)
+            entry = (
+                self._cache.get(ContentKey(asked.key))
+                if asked.is_exact
+                else await self._entry_with(asked.key, asked.span)
+            )
         except TimeoutError:
             return self._decline(503, None, asked.span.start, hashed=asked.key)
         if request is not None:
