@@ -63,6 +63,7 @@ class Cluster:
         self.peer_delay = client.delays.timeout
         self._gossip = gossip
         self._settings = settings
+        self._upstream = upstream
         self._shared = shared
         self._metrics = metrics
         self._leases = Leases()
@@ -126,6 +127,10 @@ class Cluster:
 
         settings = self._settings
         downloader = core.reader.downloader
+        collapsing = CollapsingRoutes(
+            core.blob_finder, core.manifests, hubs.values(), access_control.own_access, self._collapser
+        )
+        self._upstream.follow_results(collapsing.note_result)
         listener = PeerListener(
             core.cache,
             downloader,
@@ -146,9 +151,7 @@ class Cluster:
             vouches=access_control.facts.local.vouches,
             store=self._shared,
             more=[
-                *CollapsingRoutes(
-                    core.blob_finder, core.manifests, hubs.values(), access_control.own_access, self._collapser
-                ).routes,
+                *collapsing.routes,
                 replaced_route(core.reader.replaced),
                 *access_routes(access_control.facts),
                 schedule_route(self._schedule),

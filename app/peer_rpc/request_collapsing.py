@@ -47,7 +47,15 @@ from app.content.digest import Digest
 from app.content.location import BlobInRegistry, FileAtUrl, HubRequest, Login, ManifestInRegistry, Requested
 from app.content.names import Name, Resolution
 from app.content.source import Named, NoCollapser
-from app.errors import BadRequest, ContentUnknown, PeerdError, SourceError, SourceUnavailable, UpstreamDown
+from app.errors import (
+    BadRequest,
+    ContentUnknown,
+    PeerdError,
+    SourceError,
+    SourceUnavailable,
+    UpstreamDown,
+    UpstreamError,
+)
 from app.hub.hub import Hub
 from app.peer_rpc import calls
 from app.peer_rpc.documents import FactsMessage, NameQuestion, location_fields
@@ -274,12 +282,19 @@ class CollapsingRoutes:
         self._manifests = manifests
         self._hubs = {hub.source.url: hub for hub in hubs}
         self._further = further
-        unreachable: LRUCache[str, None] = LRUCache(HOSTS_MAX)
+        self._unreachable = unreachable = LRUCache[str, None](HOSTS_MAX)
         self.routes = [
             route("POST", calls.RESOLVE_PATH, _answering(self._resolve, unreachable)),
             route("POST", calls.MANIFEST_PATH, _answering(self._manifest, unreachable)),
             route("POST", calls.PUBLIC_PATH, _answering(self._public, unreachable)),
         ]
+
+    def note_result(self, registry: str, result: int | UpstreamError) -> None:
+        """Record how one of this node's requests to a registry has ended, whoever needed it."""
+        if isinstance(result, UpstreamDown):
+            self._unreachable[registry] = None
+        elif isinstance(result, int):
+            self._unreachable.pop(registry, None)
 
     async def _resolve(self, question: NameQuestion) -> bytes:
         location = question.location()

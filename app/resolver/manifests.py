@@ -74,7 +74,7 @@ class Origins(Protocol):
         """Record that the registry has sent the manifest."""
         return
 
-    def needs_login(self, location: ManifestInRegistry) -> bool:  # noqa: ARG002
+    async def needs_login(self, location: ManifestInRegistry) -> bool:  # noqa: ARG002
         """Return whether the repository is known to deny anonymous requests, so that no peer can fetch from it."""
         return False
 
@@ -320,7 +320,7 @@ class Manifests:
             return found
         if location.peers_only or not self.pull_through:
             raise at_no_node(digest, pull_through=self.pull_through)
-        collapsed = None if self.origins.needs_login(location) else await collapser.manifest(location)
+        collapsed = None if await self.origins.needs_login(location) else await collapser.manifest(location)
         if collapsed is not None:
             try:
                 found = self._save(location, digest, *collapsed)

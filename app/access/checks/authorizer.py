@@ -19,6 +19,7 @@ from app.access.outages import ANONYMOUS_SECONDS, NoUsableResponse, OutageDetect
 from app.access.records.check_cache import Authorized, CheckCache
 from app.access.records.cluster import ClusterFacts
 from app.access.records.peers import Question
+from app.access.records.store import now_ms
 from app.access.repositories import scope_of
 from app.access.request import (
     AccessRequest,
@@ -51,6 +52,10 @@ from app.errors import (
 from app.observability.metrics import Metrics
 
 T = TypeVar("T")
+
+STILL_PUBLIC_MS = 3_600_000
+"""After this time, a pull with a secret checks again whether its repository is public. Otherwise a repository that has
+become private would stay public in outages, as long as all pulls have a secret."""
 
 _TOO_SLOW = "upstream did not answer an anonymous request in time"
 _NOT_AUTHORIZED = (UpstreamDenied, ContentUnknown, UpstreamUnavailable, UpstreamForbidden, SourceLied, Inconclusive)
@@ -174,7 +179,7 @@ class Authorizer:
         if request.key is not None and self.policy.shares_results and not self.is_confirmed(request):
             await self.facts.learn_from_peer(Question(request.scope, request.key, request.location.host))
         try:
-            if not self.is_confirmed(request):
+            if not self.is_confirmed(request) or self._is_public_in_doubt(request):
                 async with asyncio.timeout(seconds):
                     await self.ask_if_public(request, lookup)
         except TimeoutError:
@@ -183,6 +188,10 @@ class Authorizer:
             return without_frames(error)
         return None
 
+    def _is_public_in_doubt(self, request: AccessRequest[Any]) -> bool:
+        known = self.facts.of(request.scope)
+        return known.allows(PUBLIC) and not known.is_public_since(now_ms() - STILL_PUBLIC_MS)
+
     async def ask_if_public(self, request: AccessRequest[T], lookup: UpstreamLookup[T], *, alone: bool = False) -> None:
         """Record whether the registry shows a digest to anonymous requests, unless that is known.
 
@@ -190,7 +199,9 @@ class Authorizer:
         """
         known = self.facts.of(request.scope)
         shown = None if request.key is None else known.shown(content_id(request.key), PUBLIC)
-        if known.denies(PUBLIC) or (shown is not None and shown.date > UNDATED):
+        if known.denies(PUBLIC) or (
+            shown is not None and shown.date > UNDATED and not self._is_public_in_doubt(request)
+        ):
             return
         asks_peer = self.policy.shares_results and not alone
         if asks_peer and (theirs := await self.facts.peers.public_facts(request.location)) is not None:

@@ -206,9 +206,10 @@ class Fallbacks:
         """Return whether the registry fails at the client's login, but responds to others. That is no outage.
 
         A registry may lock an account after failed logins, so a revoked secret's own retries could otherwise open it.
+        The node credential is exempt, so that a rate limit does not take away what the operator has given the nodes.
         """
         host = request.location.host
-        logins = {request.client, identity} - {ANONYMOUS}
+        logins = {one for one in (request.client, identity) if one != ANONYMOUS and not one.is_node}
         if host in self._failing_for_all or not any([await lookup.has_failed_login(one) for one in logins]):
             return False
         try:

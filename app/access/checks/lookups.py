@@ -122,7 +122,10 @@ class ManifestLookup(_ByDigest[ManifestInRegistry, ManifestStat, FoundManifest])
     async def ask(self, identity: Identity, login: Login) -> ContentVersion[ManifestStat | None]:
         """Request the manifest's metadata from the registry with `identity`. Raises if the request fails."""
         asked = self._asked(identity, login)
-        stat = await self._context.manifest_stats.ask((asked, identity, login), partial(self._stat, asked, identity))
+        request = partial(self._stat, asked, identity)
+        # A pull must not get the response to a request that was sent before it began.
+        is_first = asked.begins_pull and login.is_new
+        stat = await (request() if is_first else self._context.manifest_stats.ask((asked, identity, login), request))
         return ContentVersion(self.key, stat, stat.size)
 
     async def true_size(self, version: ContentVersion[ManifestStat | None]) -> int:
@@ -182,10 +185,14 @@ class BlobLookup(_ByDigest[Location, Stat, Found]):
         find = partial(finder.find, self._location, reported=version.details)
         if finder.cache.get(ContentKey.apart(self._digest, host)) is not None:
             return await find(apart=host)
-        origin = await self._context.authorizer.facts.origin(self._question)
+        facts = self._context.authorizer.facts
+        origin = await facts.origin(self._question)
         if not origin.is_vouched and (origin.has_copy or not self._is_listed):
             return await find(apart=host)
         found = await find()
+        facts.local.note_use(
+            self._question, is_here=found.entry is not None and found.entry.whole, is_vouched=origin.is_vouched
+        )
         return replace(found, content=replace(found.content, is_unproven=not origin.is_vouched))
 
 

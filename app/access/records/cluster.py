@@ -20,7 +20,6 @@ from app.access.rules.facts import (
     DENYING,
     IMPORTER,
     PUBLIC,
-    SENDER,
     SOME_CREDENTIAL,
     THIS_NODE,
     UNDATED,
@@ -98,12 +97,15 @@ class ClusterFacts:
         """See `Origins`."""
         question = Question(scope_of(location), ContentKey.of_digest(digest), location.host)
         if not self.local.report(question).is_vouched:
-            self._store.add(question.scope, [Contains(content_id(question.key), SENDER, now_ms())])
+            self.local.note_use(question, is_here=True, is_vouched=True)
         self._vouched[question.key, question.host] = None
 
-    def needs_login(self, location: ManifestInRegistry) -> bool:
-        """See `Origins`."""
-        return self.of(scope_of(location)).denies(PUBLIC)
+    async def needs_login(self, location: ManifestInRegistry) -> bool:
+        """See `Origins`. A pull with a secret must find that out anyway, and no peer then tries a download in vain."""
+        scope = scope_of(location)
+        if location.authorization is not None and not self.of(scope).verdicts(PUBLIC):
+            self.add_dated(scope, await self.peers.public_facts(location) or ())
+        return self.of(scope).denies(PUBLIC)
 
     # During an outage
 
@@ -162,8 +164,8 @@ class ClusterFacts:
         question = Question(request.scope, key, request.location.host, is_for_outage=True)
 
         def proofs(report: Report) -> list[Fact]:
-            shown = (one for one in report.facts if isinstance(one, Contains) and one.principal in (PUBLIC, None))
-            return [one for one in shown if takes_imports or one.shown_to != IMPORTER]
+            viewers = PUBLIC, SOME_CREDENTIAL, *([IMPORTER] if takes_imports else [])
+            return [one for one in report.facts if isinstance(one, Contains) and one.shown_to in viewers]
 
         if not proofs(report := self.local.report(question)):
             report = await self.report(request.scope, key, request)

@@ -5,10 +5,11 @@ from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import replace
 
 from app.access.records.peers import Question, Report
-from app.access.records.store import FactStore
+from app.access.records.store import FactStore, now_ms
 from app.access.repositories import Repositories
 from app.access.request import Kept
 from app.access.rules.facts import (
+    DOWNLOADER,
     IMPORTER,
     PUBLIC,
     SENDER,
@@ -28,6 +29,9 @@ from app.content.key import ContentKey, common_name
 from app.content.names import OWN_DOCUMENTS, Name
 from app.migrations import unscoped_facts
 from app.migrations.unscoped_facts import UNKNOWN_SCOPE
+
+PUBLIC_MS = 30_000
+"""For how long after an anonymous client was allowed in a repository other hosts may claim its content."""
 
 Images = Mapping[Name, Sequence[SharedImage]]
 
@@ -142,12 +146,17 @@ class LocalFacts:
             for image in held
             if digest in (image.labelled if self._is_listed(image.location.registry) else image.from_host)
         }
-        if {fact.host for _, fact in claims} <= labelled | {"", unscoped_facts.UNKNOWN_HOST}:  # See `implied`.
+        if {fact.host for _, fact in claims if fact.shown_to == DOWNLOADER} <= labelled:  # See `implied`.
             sources |= labelled
-        is_public = (
-            fact.shown_to == PUBLIC and fact.host in sources and known.allows(PUBLIC) for known, fact in claims
-        )
-        return asked in sources or any(is_public)
+        since = now_ms() - PUBLIC_MS
+        public = {fact.host for known, fact in claims if fact.shown_to == PUBLIC and known.is_public_since(since)}
+        return asked in sources or not public.isdisjoint(sources)
+
+    def note_use(self, question: Question, *, is_here: bool, is_vouched: bool) -> None:
+        """Record that a request is served from the cluster's copy of a blob, of which this node may have all."""
+        content, what = content_id(question.key), SENDER if is_here else DOWNLOADER
+        if (is_vouched or not is_here) and self.store.of(question.scope).shown(content, what) is None:
+            self.store.add(question.scope, [Contains(content, what, now_ms(), host=self.host_id(question.host))])
 
     def _place_unscoped(self, question: Question, images: Sequence[SharedImage]) -> None:
         """Add to a scope the migrated facts that turn out to be about it (`app.migrations.unscoped_facts`)."""

@@ -30,7 +30,13 @@ IMPORTER: Final = "import"
 """In `Contains.shown_to`: no registry has shown the content. It belongs to an image that was imported from a file."""
 
 SENDER: Final = "sent"
-"""In `Contains.shown_to`: the host has sent this node a manifest of which the node had a copy from another host."""
+"""In `Contains.shown_to`: this node's copy may be served for the scope, although it may have come from another host.
+The scope's host has sent the same bytes, or has claimed them while they were public."""
+
+DOWNLOADER: Final = "downloaded"
+"""In `Contains.shown_to`: this node has begun to download the content for the scope, so its copy may be from there."""
+
+ABOUT_OWN_COPY: Final = frozenset({SENDER, DOWNLOADER})
 
 UNDATED: Final = 0
 """The date of a fact that this version of peerd has not heard from upstream. It counts only in an outage."""
@@ -114,7 +120,7 @@ class Contains:
 
     Attributes:
         content: a `content_id`.
-        shown_to: a principal, `SOME_CREDENTIAL`, `IMPORTER` or `SENDER`.
+        shown_to: a principal, `SOME_CREDENTIAL`, `IMPORTER`, `SENDER` or `DOWNLOADER`.
         date: in milliseconds since the epoch.
         size: the size in bytes that upstream has reported; None for any size. If the content has another size, the
             response was a login page, and the fact does not count.
@@ -132,7 +138,7 @@ class Contains:
     @property
     def principal(self) -> str | None:
         """The principal in `shown_to`, or None."""
-        return None if self.shown_to in (SOME_CREDENTIAL, IMPORTER, SENDER) else self.shown_to
+        return None if self.shown_to in (SOME_CREDENTIAL, IMPORTER, *ABOUT_OWN_COPY) else self.shown_to
 
     @property
     def slot(self) -> object:
@@ -205,6 +211,10 @@ class Facts:
         """Return whether a principal has been allowed, and was not denied since."""
         return self.was_allowed(principal) and not self.denies(principal)
 
+    def is_public_since(self, date: int) -> bool:
+        """Return whether anonymous requests were allowed after `date`, and not denied since."""
+        return self.allows(PUBLIC) and self.date(PUBLIC, ALLOWING) > date
+
     def is_member(self, principal: str) -> bool:
         """Return whether a principal may read all that the scope contains."""
         return self.date(principal, (Outcome.MEMBER, Outcome.VOUCHED)) >= UNDATED and not self.denies(principal)
@@ -219,7 +229,7 @@ class Facts:
 
         A credential that was never allowed may be a mistyped password, whose hash should not be spread.
         """
-        if fact.principal == THIS_NODE:
+        if fact.principal == THIS_NODE or (isinstance(fact, Contains) and fact.shown_to in ABOUT_OWN_COPY):
             return False
         if fact.is_grant:
             return True

@@ -293,8 +293,10 @@ class Tokens:
                     self._remember(one, login)
             return login
 
+        if scope.login.is_new:  # A login that is in progress may have got its token before this pull began.
+            return await replace_login()
         # Concurrent logins share one call, so a hundred chunks request one token, and none deletes another's new login.
-        return await self._in_flight.ask(f"{key} {attempt} {scope.login.is_new}", replace_login)
+        return await self._in_flight.ask(f"{key} {attempt}", replace_login)
 
     async def _once_per_pull(self, scope: LoginScope, log_in: Callable[[], Awaitable[Login | None]]) -> Login | None:
         """Call `log_in`, unless a login has already been denied in this pull. In that case, raise the same denial.
@@ -406,6 +408,8 @@ class Tokens:
         realm = self._realm(scope, challenge, credential)
 
         async def send(method: str, hop: Hop, **more: Any) -> UpstreamResponse:
+            if credential is not None:  # A token server may also stall or disconnect one account.
+                self._note_login(scope, has_failed=True)
             response = await self._client.send(method, hop, body_bytes_max=_TOKEN_BYTES_MAX, **more)
             if credential is not None:
                 self._note_login(scope, has_failed=response.status == 429 or response.status >= 500)
