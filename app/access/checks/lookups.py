@@ -193,7 +193,8 @@ class BlobLookup(_ByDigest[Location, Stat, Found]):
         facts.local.note_use(
             self._question, is_here=found.entry is not None and found.entry.whole, is_vouched=origin.is_vouched
         )
-        return replace(found, content=replace(found.content, is_unproven=not origin.is_vouched))
+        is_proven = origin.is_vouched or (found.entry is not None and found.entry.verified)
+        return found if is_proven else replace(found, content=replace(found.content, is_unproven=True))
 
 
 @dataclass(frozen=True, slots=True)
