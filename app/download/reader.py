@@ -392,7 +392,15 @@ class Reader:
         Nothing is fetched if the entry no longer fits into the cache. The caller must look which chunks have arrived.
         """
         meta = entry.meta
-        content = Content(meta.key, meta.digest, meta.size, Stat(meta.size, None), location=None, is_background=True)
+        content = Content(
+            meta.key,
+            meta.digest,
+            meta.size,
+            Stat(meta.size, None),
+            location=None,
+            is_background=True,
+            is_unproven=not entry.verified,
+        )
         if not self.downloader.cursors.fits(entry):
             return
         entry.readers += 1  # A fetch without a reader is soon ended.
