@@ -162,19 +162,19 @@ peerd:
     denyUnlisted: false
     # ConfigMap with CA certificates to trust for upstreams, under `ca.crt`, in addition to the system's.
     caConfigMap: ""
-    # --tag-ttl
+    # --tag-ttl: reuse a tag's digest for this time, although the tag may have moved. Empty: each pull asks the registry.
     tagTTL: ""
-    # --trust-peer-tags. false: each node resolves tags at the registry itself; see docs/security.md.
-    trustPeerTags: true
+    # --trust-peer-tags. true: peers resolve URLs and branches for this node, and with tagTTL also tags; see docs/security.md.
+    trustPeerTags: null
     # --mirror-timeout
     mirrorTimeout: ""
     # --cluster-upstream-limit: bytes per second for all nodes together, e.g. 100MiB
     clusterLimit: ""
-    # --air-gapped
+    # --air-gapped: nodes cannot reach the registries, and share the images that you import.
     airGapped: false
     # --consent: auto, cluster or upstream. With cluster, every pod can read cached private content by its digest.
     consent: auto
-    # --consent-ttl
+    # --consent-ttl: reuse an access check for this time, although the credential may be revoked. Empty: each pull asks.
     consentTTL: ""
 
   containerd:
