@@ -28,9 +28,9 @@ info:
     cause, for `HEAD` in the reason phrase; except for `HEAD` with `Cache-Control: max-stale=0`. The status is never 408 or 429.
     Lists of referrers and tags fail with 403 or 502, because a 404 would mean that there are none.
 
-    **Private images.** If containerd sends no credential and the registry requires one, the response is 401 with the registry's
-    `WWW-Authenticate`. On loopback, `/v2/token` takes the place of the registry's token server. containerd then repeats the request with
-    a token, or with `Basic` the password. peerd sends the credential only to that registry and its token server. If they refuse it, the
+    **Logins.** If containerd sends no credential and the registry requires one, the response is 401 with the registry's
+    `WWW-Authenticate`. On loopback, `/v2/token` takes the place of the registry's token server, also for public images. containerd then
+    repeats the request with a token, or with `Basic` the password. peerd sends the credential only to that registry and its token server. If they refuse it, the
     response has no challenge. Other clients get a 404 at once.
 
     **Pods.** `--hub-addr` serves only the model hubs, and `/v2` and `/blobs` for the hosts of `--pod-hosts`. There, a client gets what
@@ -77,8 +77,9 @@ paths:
       tags: [mirror]
       summary: Get a manifest by tag or digest
       description: |
-        OCI distribution-spec, end-3. The node asks the registry for a tag's digest and remembers it for `--tag-ttl`; `Cache-Control`
-        says when an older one may be served. It verifies the manifest's digest before it sends the first byte. The manifest is always the one that
+        OCI distribution-spec, end-3. The node asks the registry with the client's credential, even on a cache hit, unless `--tag-ttl` or
+        `--consent-ttl` is set. Only containerd's `GET` by digest relies on an earlier request of its pull. `Cache-Control` says when a stale tag
+        may be served. The node verifies the manifest's digest before it sends the first byte. The manifest is always the one that
         the registry sent, whatever `Accept` allows.
       parameters: &manifest_parameters
         - $ref: "#/components/parameters/Name"
@@ -689,8 +690,8 @@ paths:
         For clients with `HF_ENDPOINT=http://127.0.0.1:5000/hf`. Each hub in `--hub` has such a path under its own name.
 
         Nodes cache files (`…/resolve/REVISION/PATH`), and answer `revision`, `tree`, `refs` and `paths-info` from what they know about a
-        repository. Branches and descriptions are checked again after `--tag-ttl`, access after `--consent-ttl`. While the hub is unreachable
-        or responds 429, nodes serve what they have cached.
+        repository. Branches and descriptions (`--tag-ttl`) and access (`--consent-ttl`) are checked again after five seconds by default.
+        While the hub is unreachable or responds 429, nodes serve what they have cached.
         Nodes remove offers of Xet storage from the hub's responses, so that clients download from this node.
 
         Requests without a token can read public repositories. For all others the hub checks the client's own token, and the node returns
@@ -1758,7 +1759,8 @@ components:
       name: Cache-Control
       in: header
       description: |
-        When a tag that is older than `--tag-ttl` may be served. `max-stale=0` or `max-stale=1`: never, because the client asks the registry next.
+        When a stale tag, which the registry has not just resolved, may be served.
+        `max-stale=0` or `max-stale=1`: only for a kept image or with `--air-gapped`, because the client asks the registry next.
         `max-stale`: whenever the registry does not answer this node, because the client has failed too. Without either: only if the
         registry accepts no connection, does not respond, or answers 5xx.
       schema: { type: string }

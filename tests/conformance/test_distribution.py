@@ -90,7 +90,6 @@ def test_suite_passes(listener: str, registry_port: int, tmp_path: Path) -> None
     options = (
         *("--registry", f"{REGISTRY}=http://127.0.0.1:{registry_port}", "--default-registry", REGISTRY),
         *("--hub-addr", f"127.0.0.1:{pod_port}", "--pod-hosts", REGISTRY),
-        *("--tag-ttl", "0s"),
     )
     with (
         running_alone(tmp_path, *options) as node,

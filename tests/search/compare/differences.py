@@ -172,27 +172,11 @@ def _no_secret_in_outage(one: Difference) -> bool:
     return one.aspect == "cause" and names_login and one.pull.password is None and _is_down(one)
 
 
-def _blocked_later(one: Difference) -> bool:
-    is_blocked = any(
-        change.step in ("manifest", "bytes") or (one.pull.what == "digest" and change.kind in ("closed", "fault"))
-        for change in one.changes
-    )
-    return _is_served_anyway(one) and not one.situation.is_file and _was_public(one) and is_blocked
-
-
 def _fails_only_by_digest(one: Difference) -> bool:
     statuses = {change.status for change in one.changes if change.step == "manifest"}
     fails = bool(statuses if _was_public(one) else statuses - {401, 403, 412})
     is_pulled = one.aspect == "outcome" and one.without.got is None and one.pull.what == "tag"
     return is_pulled and fails and (_was_public(one) or one.pull.password == "right")
-
-
-def _wrong_password_for_public(one: Difference) -> bool:
-    is_refused = one.without.traffic.failed_logins > 0 and not one.situation.is_file
-    has_tokens = any(server.login == "token" and not server.is_private for server in one.servers)
-    is_open = not any(change.kind == "closed" for change in one.changes)
-    is_public = _was_public(one) or (one.aspect == "cause" and not one.servers[0].is_private)
-    return one.aspect in ("outcome", "cause", "hosts") and is_refused and has_tokens and is_open and is_public
 
 
 def _failed_logins(one: Difference) -> bool:
@@ -267,12 +251,6 @@ def _remembered_certificate(one: Difference) -> bool:
     return one.aspect == "cause" and is_untrusted and bool(one.changes) and "is not trusted" in one.with_peerd.error
 
 
-def _remembered_token(one: Difference) -> bool:
-    lasts = any(server.login == "token" and not (server.is_private or server.short_tokens) for server in one.servers)
-    gives_no_more = any(change.step == "token" for change in one.changes) and min(one.all_with) < one.number
-    return one.aspect == "outcome" and bool(one.with_peerd.got) and lasts and gives_no_more and _was_public(one)
-
-
 def _node_is_down(one: Difference) -> bool:
     return one.aspect == "cause" and one.pull.peerd == "restarts" and "127.5.0.1" in one.with_peerd.error
 
@@ -294,16 +272,12 @@ def _no_ranges(one: Difference) -> bool:
 
 
 INTENDED: dict[str, Callable[[Difference], bool] | None] = {
-    "Recent changes": lambda one: _remembered_certificate(one) or _remembered_token(one),
+    "Recent changes": _remembered_certificate,
     "Outages": _outage,
     "No pull secret during an outage": _no_secret_in_outage,
-    "Public content that is blocked later": _blocked_later,
     "Kept images that are deleted": None,
     "A manifest that fails only by its digest": _fails_only_by_digest,
-    "A wrong password for a public image": _wrong_password_for_public,
-    "Another image for anonymous clients": None,
     "Links that work once": None,
-    "Nodes with different mirrors": None,
     "A file with only `server`": None,
     "Pulls that the registry does not count": lambda one: one.aspect == "counting",
     "Replicas that pull at once": None,
@@ -317,6 +291,7 @@ INTENDED: dict[str, Callable[[Difference], bool] | None] = {
     "Errors that peerd does not see": None,
     "Errors of files": _error_of_file,
     "Files without a validator": _no_validator,
+    "Files without a marked end": None,
     "Headers": None,
     "A header that changes with each request": None,
     "Servers without ranges": _no_ranges,
