@@ -5,6 +5,8 @@ This module also protects the content of these copies from eviction, even after 
 
 import asyncio
 import logging
+import math
+import time
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from dataclasses import replace
@@ -37,6 +39,12 @@ HASHING_SHARE = 0.25
 """The share of its time that the hashing of kept content spends on reading and hashing chunks.
 
 It sleeps for the rest of the time, to leave the disk and the CPU to clients.
+"""
+
+SAVE_SECONDS_PER_COPY = 0.01
+"""The pause between two writes of `kept.json`, for each copy in that file.
+
+The file is written whole. Without a pause that grows with it, twice as many entries would cause four times the writes.
 """
 
 
@@ -84,6 +92,8 @@ class KeptCopies:
         self._by_goal = dict(stored)
         self._saved = dict(stored)
         self._is_dirty = False
+        self._has_failed = False
+        self._written_at = -math.inf
         self._downloading: dict[str, Mapping[str, int]] = {}
         self._hashing = asyncio.Lock()
         self._on_names: Callable[[Mapping[Name, Resolution]], None] = lambda _names: None
@@ -295,7 +305,8 @@ class KeptCopies:
             self._protect()
             self._report_names()
             self._mark_blobs()
-            self.save(is_changed=True)
+            self._is_dirty = True
+            self.save_if_due()
 
     def is_saved(self, goal_id: str) -> bool:
         """Return whether a goal's current copy is saved on disk, so that a restart would find it."""
@@ -303,38 +314,50 @@ class KeptCopies:
         saved = self._saved.get(goal_id)
         return kept_copy is not None and saved is not None and kept_copy.keys == saved.keys
 
-    def save(self, *, is_changed: bool = False) -> None:
-        """Write the records to disk if they have changed, or if the last write has failed. A failure is only logged."""
-        if is_changed or self._is_dirty:
-            try:
-                write_whole(self._cache.layout.kept, kept_json(self._by_goal))
-                self._saved = dict(self._by_goal)
-                self._is_dirty = False
-            except OSError as error:
-                log.log(
-                    logging.DEBUG if self._is_dirty else logging.WARNING,
-                    "could not save what this node keeps: %s",
-                    error,
-                )
-                self._is_dirty = True
+    def save_if_due(self) -> None:
+        """Write the records to disk if they have unsaved changes, and the pause since the last write is over."""
+        if self._is_dirty and self._pause_left() <= 0:
+            self._write()
+
+    async def save(self) -> None:
+        """Wait until the pause is over, and the current records are written. A failure is only logged."""
+        written_at = self._written_at
+        await asyncio.sleep(self._pause_left())
+        if self._is_dirty and self._written_at == written_at:
+            self._write()
+
+    def _pause_left(self) -> float:
+        return max(0.0, self._written_at + SAVE_SECONDS_PER_COPY * len(self._by_goal) - time.monotonic())
+
+    def _write(self) -> None:
+        try:
+            write_whole(self._cache.layout.kept, kept_json(self._by_goal))
+        except OSError as error:
+            level = logging.DEBUG if self._has_failed else logging.WARNING
+            log.log(level, "could not save what this node keeps: %s", error)
+            self._has_failed = True
+        else:
+            self._saved = dict(self._by_goal)
+            self._is_dirty = self._has_failed = False
+        self._written_at = time.monotonic()
 
     def _change(self, goal_id: str, kept_copy: KeptCopy) -> None:
-        """Replace the record of a goal, tell the listeners what has changed, and save the record.
+        """Replace the record of a goal, tell the listeners what has changed, and save the record if a write is due.
 
         A change of `seen_at` alone is not saved, because every check of upstream changes it.
         """
         old = self._by_goal.get(goal_id)
         self._by_goal[goal_id] = kept_copy
-        is_changed = old is None or replace(old, seen_at=kept_copy.seen_at) != kept_copy
-        if is_changed:
+        if old is None or replace(old, seen_at=kept_copy.seen_at) != kept_copy:
             self.revision += 1
+            self._is_dirty = True
         if old is None or old.subject != kept_copy.subject:
             self._index_subjects()
         if old is None or old.names != kept_copy.names:
             self._report_names()
         if old is None or old.keys != kept_copy.keys:
             self._mark_blobs()
-        self.save(is_changed=is_changed)
+        self.save_if_due()
 
     def _protect(self) -> None:
         self._cache.keep(frozenset(parts_of(self._by_goal.values())).union(*self._downloading.values()))

@@ -94,6 +94,7 @@ class Reconciler:
         async with Tasks() as tasks:
             while True:
                 self._kept.reconcile()
+                self._kept_copies.save_if_due()
                 if (inputs := self._inputs()) != seen or self._woken.is_set():
                     seen = inputs
                     self._woken.clear()

@@ -49,7 +49,6 @@ class Syncer:
         Raises PeerdError or OSError if the attempt fails.
         """
         content = content_of(progress.goal, self._context)
-        self._kept_copies.save()
 
         was_steady = progress.is_checked and progress.is_steady
         progress.upstream_state = upstream_state = await content.ask(progress)
@@ -66,9 +65,15 @@ class Syncer:
         if isinstance(upstream_state, LookupFailed):
             raise upstream_state.error
         if content.kept_copy is not None and not self._kept_copies.is_saved(content.goal.id):
-            raise ContentError("this node cannot save that it keeps this; free space on its disk")
+            await self._save(content.goal)
         if isinstance(progress.access, Unservable):
             raise ContentError(f"it is kept, but closed: {progress.access.reason}")
+
+    async def _save(self, goal: Goal) -> None:
+        """Wait until a goal's copy is saved. Raises ContentError if the disk refuses that."""
+        await self._kept_copies.save()
+        if not self._kept_copies.is_saved(goal.id):
+            raise ContentError("this node cannot save that it keeps this; free space on its disk")
 
     def _note(self, content: KeptContent, upstream_state: UpstreamState) -> None:
         """Update the kept copy's record with what upstream has just reported, unless that concerns another version."""

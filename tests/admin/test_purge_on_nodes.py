@@ -14,7 +14,7 @@ import pytest
 from app.api_client import api
 from app.api_client.node import NodeRefused
 from app.demo.image import DemoImage, ImagePart
-from app.peer_rpc.calls import INSTRUCTION_SIZE_MAX
+from app.peer_rpc.calls import LARGE_SIZE_MAX
 from tests.admin.conftest import client
 from tests.admin.images import NAME, GatedRegistry, image, layer, pull
 from tests.support.blob_store import BlobStore
@@ -196,8 +196,6 @@ def test_the_peer_listener_accepts_instructions_only_from_nodes(
     with Wire(*listener) as wire:
         own = {"X-MS-Peerd-RequestFromPeer": "true"}
         assert wire.ask("/orders/purge", method="POST", headers=own, body=b"no instruction").status == 400
-        assert (
-            wire.ask("/orders/purge", method="POST", headers=own, body=b" " * (INSTRUCTION_SIZE_MAX + 1)).status == 400
-        )
+        assert wire.ask("/orders/purge", method="POST", headers=own, body=b" " * (LARGE_SIZE_MAX + 1)).status == 400
         assert wire.ask("/orders/purge", method="POST", headers=own, body=instruction).status == 200
     assert not digests(built.index) & held(nodes[0])

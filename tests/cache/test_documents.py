@@ -1,29 +1,30 @@
-"""Names, access records and read orders count for the quota."""
+"""Names, facts about access and read orders count for the quota."""
 
 from pathlib import Path
 
 import pytest
 
-from app.access.formats import AccessRecord
-from app.access.records.local import LocalRecords
-from app.cache.capacity import DISK_BLOCK_BYTES, content_quota, overhead_of
+from app.access.records.store import FactStore
+from app.access.rules.facts import PUBLIC, Outcome, Verdict
+from app.cache.capacity import DISK_BLOCK_BYTES, blocks_of, content_quota, overhead_of
 from app.cache.document_table import NameTable
 from app.cache.layout import Meta
 from app.cache.small_content import store
+from app.concurrency.tasks import Tasks
 from app.content.digest import Digest
 from app.content.key import ContentKey
 from app.content.names import Name, Resolution
-from tests.access.authorizers import Listed
 from tests.cache.unopened import unopened_cache
 from tests.content.core import CHUNK, running_core
 from tests.support.oci import MANIFEST
+from tests.support.waiting import until
 
 MIB = 1 << 20
 QUOTA = 200 * DISK_BLOCK_BYTES
 """Each kind of document may take ten blocks of it."""
 
 URLS = [f"https://files.test/{number}" for number in range(30)]
-PRIVATE = AccessRecord(is_private=True)
+PRIVATE = [Verdict(PUBLIC, Outcome.DENIED, 1)]
 LARGE = Resolution(1, media_type="x" * DISK_BLOCK_BYTES)
 
 
@@ -55,16 +56,17 @@ async def test_documents_displace_old_content_but_no_kept_content_or_tag(tmp_pat
             entries.append(store(cache, Meta(ContentKey(f"url:{number}"), size, CHUNK), bytes(size)))
         assert cache.used_bytes == QUOTA
         names = NameTable(cache)
-        records = LocalRecords(cache, dict, Listed())
+        facts = FactStore(cache, lambda: ((), ()))
         names.put(tag := Name.of_tag("reg.test", "app", "1"), Resolution(2, Digest.of(b"{}"), MANIFEST))
         for url in URLS:
             names.put(Name.of_url(url), LARGE)
-            records.put(Name.of_file_scope(url), PRIVATE)
+            facts.add(Name.of_file_scope(url), PRIVATE)
         await cache.watch.restore_reserve()
         assert [entry.whole for entry in entries] == [True, False, True, True]
         assert names.get(tag) is not None
         assert len(list(cache.layout.names())) == 1 + 5
-        assert cache.usage.document_blocks == 11 + len(list(cache.layout.access_records())) <= 21
+        (file,) = cache.layout.facts.iterdir()
+        assert cache.usage.document_blocks == 11 + blocks_of(file.stat().st_size) <= 21
         assert cache.limit == QUOTA, "a lower limit tells operators that the disk is short of space"
 
 
@@ -86,12 +88,14 @@ async def test_blocks_are_counted_across_a_restart_until_they_are_deleted(tmp_pa
 
 
 @pytest.mark.usefixtures("small_scale")
-def test_each_write_continues_to_trim_what_a_larger_quota_left(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("app.access.records.local._TRIMMED_AT_ONCE", 8)
-    records = LocalRecords(unopened_cache(tmp_path), dict, Listed())
-    for url in URLS[3:]:
-        records.put(Name.of_file_scope(url), PRIVATE)
-    records = LocalRecords(cache := unopened_cache(tmp_path, QUOTA), dict, Listed())
-    for url in URLS[:3]:
-        records.put(Name.of_file_scope(url), PRIVATE)
-    assert len(list(cache.layout.access_records())) <= 10
+async def test_facts_that_a_larger_quota_left_are_trimmed(tmp_path: Path) -> None:
+    facts = FactStore(unopened_cache(tmp_path), lambda: ((), ()))
+    for number in range(1000):
+        facts.add(Name.of_file_scope(f"https://files.test/{number}"), PRIVATE)
+    facts = FactStore(cache := unopened_cache(tmp_path, QUOTA), lambda: ((), ()))
+    assert cache.usage.document_blocks > 10
+    async with Tasks() as tasks:
+        tasks.create_task(facts.run(), name="tidying")
+        facts.add(Name.of_file_scope("https://files.test/new"), PRIVATE)
+        await until(lambda: cache.usage.document_blocks <= 10)
+    assert sum(blocks_of(file.stat().st_size) for file in cache.layout.facts.iterdir()) <= 10

@@ -5,13 +5,11 @@ import json
 import platform
 import random
 from collections.abc import Iterable
-from dataclasses import replace
 from pathlib import Path
 from unittest.mock import Mock
 
 import pytest
 
-from app.access.formats import AccessRecord
 from app.cache.layout import Layout, read_whole, write_whole
 from app.content.names import Name, Resolution
 from app.content.reference import FileSelection, parse_reference
@@ -62,7 +60,6 @@ def test_statements() -> None:
         "DELETED": "keeps the deleted digest",
         "ACCESS": "holds the access to",
         "PART": "keeps the digest",
-        "CLOSED": "denies anonymous requests in",
     }
 
 
@@ -222,12 +219,11 @@ STORED_KEPT_COPY = {
     "subject": "subject",
     "names": {"name": '{"size": 10}'},
     "was_named": False,
-    "records": {},
 }
 
 
 def test_kept_json_is_written(tmp_path: Path) -> None:
-    KeptCopies(Mock(layout=Layout(tmp_path)), {"goal": KEPT_COPY}).save(is_changed=True)
+    KeptCopies(Mock(layout=Layout(tmp_path)), {"goal": KEPT_COPY, "other": KEPT_COPY}).give_up({"other"})
     ((goal_id, stored),) = json.loads(read_whole(tmp_path / "v2/kept.json")).items()
     assert goal_id == "goal"
     assert stored == STORED_KEPT_COPY
@@ -240,20 +236,9 @@ def test_kept_json_is_read(tmp_path: Path) -> None:
     assert kept_copies["goal"].resolutions == {Name("name"): Resolution(10)}
 
 
-def test_records_of_a_kept_copy() -> None:
-    kept_copy = replace(
-        KEPT_COPY,
-        was_named=True,
-        records={"part": AccessRecord(grants={"public": 10}), "scope": AccessRecord(wants_password=True)},
-    )
-    stored = {
-        **STORED_KEPT_COPY,
-        "was_named": True,
-        "records": {"part": {"grants": {"public": 10}}, "scope": {"wants_password": True}},
-    }
-    assert json.loads(formats.KEPT_JSON.dump_json({"goal": kept_copy})) == {"goal": stored}
-    assert json.loads(formats.kept_json({"goal": kept_copy, "other": kept_copy})) == {"goal": stored, "other": stored}
-    assert formats.KEPT_JSON.validate_json(json.dumps({"goal": stored})) == {"goal": kept_copy}
+def test_kept_json_is_joined_from_its_copies() -> None:
+    text = formats.kept_json({"goal": KEPT_COPY, "other": KEPT_COPY})
+    assert json.loads(text) == {"goal": STORED_KEPT_COPY, "other": STORED_KEPT_COPY}
 
 
 def test_content_of_kept_copies() -> None:

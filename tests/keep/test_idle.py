@@ -13,11 +13,11 @@ from unittest.mock import Mock
 import pytest
 
 from app.access.background.readiness import ClientGroup, Servable
-from app.access.formats import AccessRecord, Line, LineKind
-from app.access.records.local import LocalRecords
-from app.access.records.replication import AccessListReplication
-from app.access.rules.access_list import AccessList
-from app.access.rules.decision import Allowed, Denied, Verdict
+from app.access.records.peers import NoPeers
+from app.access.records.replication import Replication
+from app.access.records.store import FactStore
+from app.access.rules.decision import Allowed, Decision, Denied, Knowledge, Principals, is_denied
+from app.access.rules.facts import PUBLIC, Contains, Outcome, Verdict, content_id
 from app.cache.chunk_cache import ChunkCache
 from app.cache.layout import Meta
 from app.cache.small_content import store
@@ -25,12 +25,11 @@ from app.concurrency.tasks import Tasks
 from app.content.key import ContentKey
 from app.content.names import Name
 from app.content.reference import parse_reference
-from app.keep.formats import AdvertisementKind, KeptCopy
+from app.keep.formats import KeptCopy
 from app.keep.goal import Goal, GoalProgress
 from app.keep.keep_list.entries import ListEntry
 from app.keep.keep_list.kept_list import KeptList
 from app.keep.kept_copies import KeptCopies
-from app.keep.public_recheck import PublicRecheck
 from app.keep.reconciler import POLL_SECONDS, Reconciler
 from app.keep.replica_versions import ReplicaVersions
 from app.keep.repositories import KeptRepositories
@@ -56,7 +55,7 @@ SCOPE = scope_of(GOAL.reference)
 
 
 class Node:
-    """The real loops, list, copies, cache and records of a node. It is its own gossip, with one peer.
+    """The real loops, list, copies, cache and facts of a node. It is its own gossip, with one peer.
 
     `work` counts access decisions, lookups in gossip and in the cache, and publications.
     """
@@ -74,11 +73,11 @@ class Node:
         self.list = KeptList(self.advertisements, self.copies, {}, scope_of=scope_of, grace_seconds=60)
         versions = ReplicaVersions(self.list, Mock(), Mock(), Mock())
         kept = KeptRepositories(versions, Mock())
-        self.records = LocalRecords(self.cache, dict, kept)
+        self.facts = FactStore(self.cache, lambda: ((), ()))
         self.unpacker = Mock(losses=0)
         rng = random.Random(1)
         self.reconciler = Reconciler(
-            self.list, self._fetch, self.unpacker, self.records, interval_seconds=INTERVAL_SECONDS, rng=rng
+            self.list, self._fetch, self.unpacker, self.facts, interval_seconds=INTERVAL_SECONDS, rng=rng
         )
         self._count(self.cache, "get")
         self._count(self.advertisements, "publish")
@@ -86,8 +85,7 @@ class Node:
         for loop in (
             self.reconciler.run,
             Retention(versions, Mock(), interval_seconds=INTERVAL_SECONDS, rng=rng).run,
-            PublicRecheck(Mock(versions=versions), self.records, interval_seconds=INTERVAL_SECONDS).announce,
-            AccessListReplication("me", self.records, kept, Mock(), interval_seconds=INTERVAL_SECONDS).run,
+            Replication("me", self.facts, kept, NoPeers(), tasks, interval_seconds=INTERVAL_SECONDS).run,
         ):
             tasks.create_task(loop(), name="loop")
 
@@ -110,20 +108,20 @@ class Node:
             self.copies.put(goal.id, KeptCopy(key, 0.0, {key: 1}, subject=goal.subject))
         elif self.attempts[goal.id] > 1 and progress.state == "waiting":
             await asyncio.sleep(INTERVAL_SECONDS)  # The repair takes long.
-        self.renew(scope)
+        self.record(scope, "alice", Outcome.MEMBER)
         self.copies.update(goal.id, is_deleted=False, seen_at=asyncio.get_running_loop().time())
         progress.access = Servable(ClientGroup.ACCEPTED, decisions=[lambda: self._decide(scope)])
         progress.is_checked = True
 
-    def _decide(self, scope: Name) -> Verdict:
+    def _decide(self, scope: Name) -> Decision:
         """Deny by the same inputs as a real dry run."""
         self.work["decide"] += 1
-        is_closed = self.records.get(scope).is_refused or self.list.anonymous_denied_on(scope)
-        is_denied = scope.identity in self.records.denials or not self.records.lists.get(scope).accepts("alice")
-        return Denied.UNKNOWN if is_closed or is_denied else Allowed()
+        known = Knowledge(content="content", facts=self.facts.of(scope))
+        clients = (Principals(PUBLIC), Principals("alice"))
+        return Denied.UNKNOWN if any(is_denied(known, client) for client in clients) else Allowed()
 
-    def renew(self, scope: Name, kind: LineKind = LineKind.ACCEPTED) -> None:
-        self.records.lists.add(scope, AccessList({Line(kind, "alice"): next(self._dates[scope])}))
+    def record(self, scope: Name, principal: str, outcome: Outcome, content: str = "") -> None:
+        self.facts.add(scope, [Verdict(principal, outcome, next(self._dates[scope]), content=content)])
 
     def follow_holders(self, on_change: Callable[[Iterable[int] | None], None]) -> None:
         self._on_change = on_change
@@ -154,7 +152,7 @@ async def settled(folder: Path) -> AsyncIterator[Node]:
     async with Tasks() as tasks:
         node = Node(folder, tasks)
         node.list.set_entries(ENTRIES)
-        await asyncio.sleep(80.5)  # By then, the pause between exchanges of an access list has grown to a minute.
+        await asyncio.sleep(80.5)  # By then, the pause between exchanges of facts has grown to a minute.
         assert [one.state for one in node.reconciler.current()] == ["ready"] * len(GOALS)
         yield node
 
@@ -178,19 +176,19 @@ async def test_other_content_causes_no_work(tmp_path: Path) -> None:
     async with settled(tmp_path) as node:
         key = ContentKey("url:other")
         store(node.cache, Meta(key, 1, 4096), b"x")
-        node.records.put(key, AccessRecord(grants={"bob": 1}))
+        node.facts.add(scope_of("other"), [Contains(content_id(key), "bob", 1)])
         node.hear("pulls another image")
         node.advertisements.publish("versions", ["uses another image"])
-        node.renew(SCOPE)
+        node.record(SCOPE, "alice", Outcome.MEMBER)
         assert await node.work_in(5) == {}
 
 
 CHANGES: dict[str, Callable[[Node], object]] = {
     "a chunk is lost": lambda node: node.cache.drop(node.cache.get(ContentKey(f"url:{GOAL.id}")), range(1)),
-    "upstream denies this node": lambda node: node.records.denials.add(SCOPE.identity, was_accepted=True),
-    "the record of the scope closes": lambda node: node.records.put(SCOPE, AccessRecord(is_refused=True)),
-    "the access list gets a denial": lambda node: node.renew(SCOPE, LineKind.DENIED),
-    "a peer advertises a denial": lambda node: node.hear(AdvertisementKind.CLOSED.about(SCOPE.identity)),
+    "upstream denies a password": lambda node: node.record(SCOPE, "alice", Outcome.DENIED),
+    "upstream denies anonymous requests": lambda node: node.record(SCOPE, PUBLIC, Outcome.DENIED),
+    "upstream refuses the URL": lambda node: node.record(SCOPE, "alice", Outcome.REFUSED),
+    "upstream refuses one part": lambda node: node.record(SCOPE, "alice", Outcome.REFUSED, "content"),
 }
 
 

@@ -1,4 +1,4 @@
-"""What kept content takes on disk, and the regular check of its bytes."""
+"""What kept content takes on disk, how often its records are written, and the regular check of its bytes."""
 
 import asyncio
 import errno
@@ -8,21 +8,20 @@ from unittest.mock import Mock
 
 import pytest
 
-from app.access.formats import PUBLIC, AccessRecord, record_id
-from app.access.records.local import LocalRecords
 from app.cache.capacity import ENTRY_BYTES, overhead_of
 from app.cache.chunk_cache import TRUST_SECONDS, UNREADABLE_SECONDS, ChunkCache
-from app.cache.layout import Layout, Meta
+from app.cache.layout import Layout, Meta, write_whole
 from app.cache.small_content import store
 from app.concurrency.tasks import Tasks
 from app.content.key import ContentKey
 from app.errors import ContentError
 from app.keep import kept_copies
 from app.keep.formats import KeptCopy
-from app.keep.kept_copies import KeptCopies
+from app.keep.kept_copies import SAVE_SECONDS_PER_COPY, KeptCopies, stored_kept_copies
 from app.swarm.advertiser import Advertiser
 from peerd_gossip import key_hash
 from tests.content.core import CHUNK, running_core
+from tests.support.virtual_time import in_virtual_time
 from tests.support.waiting import until
 
 
@@ -79,37 +78,54 @@ async def test_unreadable_chunk_ends_readiness_before_the_next_round(
         assert core.cache.kept_bytes == 0
 
 
-def test_grants_of_a_kept_copy_that_ends_stay_with_its_cached_bytes(tmp_path: Path) -> None:
-    cache = ChunkCache(tmp_path, quota=1 << 20, chunk_size=4096, threads=Mock())
-    key, public = ContentKey("url:1"), AccessRecord(grants={PUBLIC: 1})
-    kept_copies = KeptCopies(cache, {"goal": KeptCopy("url:1", 0.0, {"url:1": 1}, records={record_id(key): public})})
-    records = LocalRecords(cache, dict, Mock(record=kept_copies.record))
-    kept_copies.follow_records(records.take_over)
-    assert (records.get(key), records.with_kept_copies(key)) == (AccessRecord(), public)
-    kept_copies.give_up({"goal"})
-    assert (records.get(key), kept_copies.record(record_id(key))) == (public, None)
+@pytest.fixture
+def written(monkeypatch: pytest.MonkeyPatch) -> list[int]:
+    """The size of each `kept.json` that is written. The pauses between them use the event loop's clock."""
+    sizes = []
+
+    def counted(path: Path, text: str) -> None:
+        sizes.append(len(text))
+        write_whole(path, text)
+
+    monkeypatch.setattr(kept_copies, "write_whole", counted)
+    monkeypatch.setattr(kept_copies, "time", Mock(monotonic=lambda: asyncio.get_running_loop().time()))
+    return sizes
 
 
-def test_record_of_a_shared_layer_has_the_grants_of_the_current_copies(tmp_path: Path) -> None:
-    def granted(*principals: str) -> AccessRecord:
-        return AccessRecord(grants=dict.fromkeys(principals, 1))
-
-    stored = {name: KeptCopy(name, 0.0, {}, records={"layer": granted(name)}) for name in "abc"}
-    held = KeptCopies(Mock(layout=Layout(tmp_path)), stored)
-    assert held.record("layer") == granted("a", "b", "c")
-    held.set_records("a", {"layer": granted("d")})
-    assert held.record("layer") == granted("b", "c", "d")
-    held.set_records("b", {})
-    held.give_up({"c"})
-    assert held.record("layer") == granted("d")
+def without_content(folder: Path, stored: dict[str, KeptCopy]) -> KeptCopies:
+    return KeptCopies(Mock(layout=Layout(folder), __iter__=lambda _: iter(())), stored)
 
 
-def test_grants_outlast_their_kept_copy(tmp_path: Path) -> None:
-    cache = ChunkCache(tmp_path, quota=1 << 20, chunk_size=4096, threads=Mock())
-    key, granted = ContentKey("url:1"), AccessRecord(grants={"alice": 1})
-    kept_copies = KeptCopies(cache, {"goal": KeptCopy("url:1", 0.0, {"url:1": 1})})
-    kept_copies.follow_records(LocalRecords(cache, dict, Mock()).take_over)
-    kept_copies.set_records("goal", {record_id(key): granted})
-    assert not list(cache.layout.access_records()), "they are written once"
-    kept_copies.give_up({"goal"})
-    assert LocalRecords(cache, dict, Mock()).get(key) == granted
+@in_virtual_time
+async def test_bytes_written_grow_no_faster_than_the_list(tmp_path: Path, written: list[int]) -> None:
+    async def keep(held: KeptCopies, number: int) -> None:
+        await asyncio.sleep(number / 20)
+        held.put(goal_id := f"{number:032}", KeptCopy("1", 0.0, {}))
+        await held.save()
+        assert held.is_saved(goal_id)
+
+    async def bytes_for(count: int) -> int:
+        written.clear()
+        held = without_content(tmp_path, {})
+        await asyncio.gather(*(keep(held, number) for number in range(count)))
+        assert len(stored_kept_copies(Layout(tmp_path))) == count
+        return sum(written)
+
+    assert await bytes_for(500) <= 12 * await bytes_for(50)
+
+
+@in_virtual_time
+async def test_changes_within_the_pause_are_saved_together_after_it(tmp_path: Path, written: list[int]) -> None:
+    held = without_content(tmp_path, {str(number): KeptCopy("1", 0.0, {}) for number in range(100)})
+    held.give_up({"0"})
+    held.give_up({"1"})
+    held.put("new", KeptCopy("1", 0.0, {}))
+    assert (len(written), held.is_saved("new")) == (1, False)
+
+    await asyncio.sleep(100 * SAVE_SECONDS_PER_COPY)
+    held.save_if_due()
+    assert (len(written), held.is_saved("new")) == (2, True)
+    assert stored_kept_copies(Layout(tmp_path)).keys() == set(held)
+
+    held.give_up(set(held))
+    assert stored_kept_copies(Layout(tmp_path)) == {}, "a node without a list makes no further attempt"

@@ -1,8 +1,12 @@
 """What one attempt checks of a kept copy."""
 
+from contextlib import nullcontext
 from unittest.mock import AsyncMock, MagicMock, patch
 
+import pytest
+
 from app.content.reference import parse_reference
+from app.errors import ContentError
 from app.keep.goal import Goal, GoalProgress
 from app.keep.rules import Outage, Resolved
 from app.keep.sync import Syncer
@@ -14,7 +18,7 @@ async def test_missing_optional_content_is_looked_for_only_after_a_start_or_a_fa
     content.has_left_out.return_value = False
     context = MagicMock()
     context.versions.list.kept_copies.hash = AsyncMock()
-    context.readiness.check = AsyncMock(return_value=(None, {}))
+    context.readiness.check = AsyncMock(return_value=None)
     syncer = Syncer(context)
     progress = GoalProgress(Goal(parse_reference("reg.test/app:v1")))
 
@@ -31,3 +35,16 @@ async def test_missing_optional_content_is_looked_for_only_after_a_start_or_a_fa
     assert await searches(Resolved())
     progress.failures = 1
     assert await searches(Resolved())
+
+
+@pytest.mark.parametrize("has_room", [True, False])
+async def test_attempt_succeeds_only_once_its_copy_is_saved(*, has_room: bool) -> None:
+    content, context = AsyncMock(), MagicMock()
+    content.ask.return_value = Outage()
+    context.readiness.check = AsyncMock(return_value=None)
+    copies = context.versions.list.kept_copies
+    copies.hash, copies.save = AsyncMock(), AsyncMock()
+    copies.is_saved = lambda _: has_room and copies.save.await_count > 0
+    failure = nullcontext() if has_room else pytest.raises(ContentError, match="cannot save")
+    with patch("app.keep.sync.content_of", return_value=content), failure:
+        await Syncer(context).fetch(GoalProgress(Goal(parse_reference("reg.test/app:v1"))))

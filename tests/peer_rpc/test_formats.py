@@ -5,14 +5,15 @@ import time
 from collections.abc import Callable
 from datetime import UTC, datetime
 from typing import Any
-from unittest.mock import AsyncMock, Mock
+from unittest.mock import ANY, AsyncMock, Mock
 
 import httpx
 import pytest
 from starlette.routing import Route, Router
 
 from app.access.background.readiness import ClientGroup
-from app.access.formats import AccessReport
+from app.access.records.peers import Question, Report
+from app.access.rules.facts import PUBLIC, Contains, Outcome, Verdict
 from app.api.models import Addition, Finding, Item, Pull
 from app.content.digest import Digest
 from app.content.freshness import Freshness
@@ -24,7 +25,7 @@ from app.content.requester import Requester
 from app.observability.formats import BlobDownload, Totals
 from app.observability.upstream_copies import Received
 from app.peer_rpc import calls, documents
-from app.peer_rpc.access_reports import PeerReportClient, access_report_route
+from app.peer_rpc.access_facts import FactsClient, access_routes
 from app.peer_rpc.documents import Document, NameQuestion
 from app.peer_rpc.request_collapsing import CollapsingRoutes, PeerCollapser
 from app.swarm.policy import Delays, LiveMembers, chunk_hash
@@ -32,6 +33,8 @@ from tests.swarm.members import members, new_ranking
 
 DIGEST = Digest("sha256", "a" * 64)
 DIGESTS = frozenset([DIGEST])
+SCOPE = Name("ab" * 32)
+FACTS = (Verdict(PUBLIC, Outcome.ALLOWED, 1), Contains("content", PUBLIC, 2, 1000, "host"))
 ITEM = Item(
     kind="image",
     name="reg.test/app:v1",
@@ -203,7 +206,10 @@ DOCUMENTS: list[tuple[Document, dict[str, Any]]] = [
             "parts": ["end"],
         },
     ),
-    (documents.GoalQuestion("id", checks=True, part="part"), {"goal": "id", "checks": True, "part": "part"}),
+    (
+        documents.GoalQuestion("id", checks=True, part="part"),
+        {"goal": "id", "checks": True, "is_public": False, "part": "part"},
+    ),
     (
         documents.GoalReports([GOAL], ["fault"], is_at_upstream=True, deleted=["part"], replaced_bytes={"id": 3}),
         {
@@ -234,7 +240,37 @@ DOCUMENTS: list[tuple[Document, dict[str, Any]]] = [
             "replaced_bytes": {"id": 3},
         },
     ),
-    (documents.AccessLines("abcd", 1500, ["line"]), {"scope": "abcd", "sent_at": 1500, "lines": ["line"]}),
+    (
+        documents.FactsMessage(SCOPE.identity, 1500, FACTS, key="url:1", host="files.test", is_kept=True),
+        {
+            "scope": SCOPE.identity,
+            "sent_at": 1500,
+            "facts": [
+                {
+                    "principal": "anonymous",
+                    "outcome": "allowed",
+                    "date": 1,
+                    "user": "",
+                    "content": "",
+                    "wants_password": False,
+                },
+                {
+                    "content": "content",
+                    "shown_to": "anonymous",
+                    "date": 2,
+                    "size": 1000,
+                    "host": "host",
+                    "to_pod": False,
+                },
+            ],
+            "key": "url:1",
+            "host": "files.test",
+            "is_for_outage": False,
+            "is_kept": True,
+            "has_copy": False,
+            "is_vouched": False,
+        },
+    ),
     (documents.KeptScope("abcd"), {"scope": "abcd"}),
     (documents.PageFound(is_page=True), {"is_page": True}),
     (documents.ReplacedFile("abcd", "url:1"), {"name": "abcd", "key": "url:1"}),
@@ -261,7 +297,7 @@ def test_methods_and_paths() -> None:
         "IMAGE_BLOBS": "POST /image-blobs ImageDigest BlobIds",
         "DOWNLOADS": "POST /downloads BlobIds BlobDownloads",
         "GOALS": "POST /goals GoalQuestion GoalReports",
-        "ACCESS": "POST /access AccessLines AccessLines",
+        "FACTS": "POST /facts FactsMessage FactsMessage",
         "PAGE": "POST /page KeptScope PageFound",
         "PULLING": "POST /pulling PulledImage Document",
         "PULLED": "POST /pulled PulledImage Document",
@@ -269,10 +305,9 @@ def test_methods_and_paths() -> None:
         "SCHEDULE": "POST /schedule WantedTime BookedTime",
     }
     assert {name: path for name, path in vars(calls).items() if name.endswith("_PATH")} == {
-        "RESOLVE_PATH": "/resolve",
+        "RESOLVE_PATH": "/resolution",
         "MANIFEST_PATH": "/manifest",
-        "PUBLIC_PATH": "/public",
-        "CONSENT_PATH": "/consent",
+        "PUBLIC_PATH": "/public-facts",
     }
 
 
@@ -299,7 +334,7 @@ def test_values_of_fields() -> None:
     assert documents.PART_DIGITS == 16
 
 
-# Names, manifests and consent
+# Names, manifests and access
 
 
 class Answering:
@@ -307,7 +342,7 @@ class Answering:
 
     def __init__(self, answer: bytes) -> None:
         self._answer = answer
-        self.asked: list[tuple[str, object]] = []
+        self.asked: list[tuple[str, Any]] = []
         self.delays = Delays(time.monotonic)
 
     async def call(self, _member: object, path: str, read: Callable, body: bytes = b"null", **_: object) -> object:
@@ -373,7 +408,7 @@ async def test_tag_is_resolved_by_other_nodes() -> None:
         "application/json",
     )
     assert client.asked[0] == (
-        "/resolve",
+        "/resolution",
         {"registry": "reg.test", "repository": "app", "reference": "v1", "hops": 2},
     )
 
@@ -383,7 +418,7 @@ async def test_resolution_of_a_file_has_its_headers_and_freshness() -> None:
     found = Resolution(2, headers=(("vary", "accept"),), freshness=freshness)
     routes = CollapsingRoutes(Mock(resolve=AsyncMock(return_value=found)), Mock(), [], Mock(), Mock()).routes
     question = {"file_url": "http://a.test/b", "hops": 2}
-    answer = await answer_to(routes, "POST", "/resolve", question)
+    answer = await answer_to(routes, "POST", "/resolution", question)
     assert json.loads(answer)["headers"] == [["vary", "accept"]]
     assert json.loads(answer)["freshness"] == {
         "shared_seconds": 60,
@@ -398,17 +433,19 @@ async def test_resolution_of_a_file_has_its_headers_and_freshness() -> None:
     agreed = await PeerCollapser(live_members_of(100, "abcd"), client, new_ranking()).resolve(
         Name("abcd"), FileAtUrl("http://a.test/b", requester=Requester.NODE)
     )
-    assert client.asked[0] == ("/resolve", question)
+    assert client.asked[0] == ("/resolution", question)
     assert agreed is not None
     assert (agreed.headers, agreed.freshness) == (found.headers, freshness)
 
 
 async def test_owner_is_asked_whether_a_blob_is_public() -> None:
-    client = Answering(b"1000")
+    client = Answering(documents.FactsMessage(SCOPE.identity, 0, FACTS[:1]).to_json())
     collapser = PeerCollapser(live_members_of(4, str(DIGEST)), client, new_ranking())
-    assert await collapser.public_size(BlobInRegistry("reg.test", "app", DIGEST, requester=Requester.NODE)) == 1000
+    assert await collapser.public_facts(BlobInRegistry("reg.test", "app", DIGEST, requester=Requester.NODE)) == [
+        FACTS[0]
+    ]
     assert client.asked == [
-        ("/public", {"registry": "reg.test", "repository": "app", "digest": str(DIGEST), "hops": 2})
+        ("/public-facts", {"registry": "reg.test", "repository": "app", "digest": str(DIGEST), "hops": 2})
     ]
 
 
@@ -417,23 +454,24 @@ async def test_answers_about_a_manifest() -> None:
         resolve=AsyncMock(return_value=Resolution(2, DIGEST)),
         find=AsyncMock(return_value=Mock(media_type="application/json", data=b"{}")),
     )
-    routes = CollapsingRoutes(Mock(), manifests, [], Mock(public_size=AsyncMock(return_value=2)), Mock()).routes
+    routes = CollapsingRoutes(Mock(), manifests, [], Mock(public_facts=AsyncMock(return_value=FACTS)), Mock()).routes
     question = {"registry": "reg.test", "repository": "app", "reference": "v1", "hops": 2}
-    resolution, _, enclosed = (await answer_to(routes, "POST", "/resolve", question)).partition(b"\n")
+    resolution, _, enclosed = (await answer_to(routes, "POST", "/resolution", question)).partition(b"\n")
     assert (Resolution.from_json(resolution), enclosed) == (Resolution(2, DIGEST), b"application/json\n{}")
     assert await answer_to(routes, "POST", "/manifest", question) == b"application/json\n{}"
-    assert await answer_to(routes, "POST", "/public", question) == b"2"
+    public = await answer_to(routes, "POST", "/public-facts", question | {"reference": str(DIGEST)})
+    assert documents.FactsMessage.from_json(public).facts == FACTS
 
 
-async def test_report_of_consent() -> None:
-    path = "/consent/url:1?scope=abcd&host=files.test%3A443"
-    subject = (ContentKey("url:1"), Name("abcd"), "files.test:443")
-    client = Answering(b'{"is_kept":true}')
+async def test_report_of_facts() -> None:
+    question = Question(SCOPE, ContentKey("url:1"), "files.test:443", is_for_outage=True)
+    report = Report(FACTS, is_kept=True, has_copy=True, is_vouched=True)
+    facts = Mock(local=Mock(report=Mock(return_value=report)))
+    asked = {"scope": SCOPE.identity, "sent_at": 0, "key": "url:1", "host": "files.test:443", "is_for_outage": True}
+    client = Answering(await answer_to(access_routes(facts), "POST", "/facts", asked))
+    facts.local.report.assert_called_once_with(question, is_for_peer=True)
+
     peers = Mock(advertising=lambda *_: [], best=lambda *_: [], with_replicas=lambda *_: [])
-    peer_reports = PeerReportClient(peers, live_members_of(2, "url:1"), client)
-    assert await peer_reports.reports(*subject, thorough=True) == [AccessReport(is_kept=True)]
-    assert client.asked == [(path, None)]
-
-    records = Mock(report=Mock(return_value=AccessReport(is_kept=True)))
-    assert await answer_to([access_report_route(records)], "GET", path) == b'{"is_kept":true}'
-    records.report.assert_called_once_with(*subject)
+    assert await FactsClient(peers, live_members_of(2, "url:1"), client, Mock(), Mock()).reports(question) == report
+    ((path, sent),) = client.asked
+    assert (path, {name: sent[name] for name in asked}) == ("/facts", asked | {"sent_at": ANY})

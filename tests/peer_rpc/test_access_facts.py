@@ -7,12 +7,13 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
-from app.access.formats import AccessReport
+from app.access.records.peers import Question, Report
 from app.content.key import ContentKey
-from app.content.names import Resolution
+from app.content.names import Name, Resolution
 from app.errors import SourceUnavailable
 from app.observability.metrics import Metrics
-from app.peer_rpc.access_reports import PeerReportClient
+from app.peer_rpc.access_facts import FactsClient
+from app.peer_rpc.documents import FactsMessage
 from app.peer_rpc.request_collapsing import PeerCollapser
 from app.swarm.client import Peers
 from app.swarm.policy import Bitfields, Delays, LiveMembers, Ranking
@@ -20,6 +21,8 @@ from app.swarm.policy.deadline import RESPONSE_SECONDS, RESPONSE_SECONDS_MIN
 from app.swarm.policy.owners import chunk_hash
 from tests.support.virtual_time import in_virtual_time
 from tests.swarm.members import NAME, TAG, Gossip, members
+
+QUESTION = Question(Name("ab" * 32), ContentKey("url:a"), "registry.test")
 
 
 @pytest.mark.parametrize(
@@ -32,13 +35,16 @@ from tests.swarm.members import NAME, TAG, Gossip, members
 )
 async def test_overload_ends_only_optional_requests(delay: float, thorough: bool, has_reports: bool) -> None:
     me, holder = members(2)
-    client = Mock(delays=Delays(time.monotonic), call=AsyncMock(return_value=AccessReport()))
+    client = Mock(
+        delays=Delays(time.monotonic),
+        call=AsyncMock(return_value=FactsMessage(QUESTION.scope.identity, 0, is_kept=True)),
+    )
     for _ in range(8):
         client.delays.add(delay)
     peers = Mock(advertising=lambda *_: [holder], best=lambda some, _: some, with_replicas=lambda chosen, *_: chosen)
-    peer_reports = PeerReportClient(peers, lambda: LiveMembers.of(me, [holder]), client)
-    reports = await peer_reports.reports(ContentKey("url:a"), NAME, "registry.test", thorough=thorough)
-    assert bool(reports) is has_reports
+    facts = FactsClient(peers, lambda: LiveMembers.of(me, [holder]), client, Mock(), Mock())
+    report = await (facts.reports if thorough else facts.first_report)(QUESTION)
+    assert report.is_kept is has_reports
 
 
 class FrozenHolders:
@@ -54,8 +60,8 @@ class FrozenHolders:
         rng = random.Random(1)
         self.ranking = Ranking(self.clock, rng)
         self.peers = Peers(Gossip([me, *holders]), self, self.ranking, Bitfields(rng), metrics=Metrics(me.name))
-        self.peer_reports = PeerReportClient(self.peers, lambda: live_members, self)
         self.collapser = PeerCollapser(lambda: live_members, self, self.ranking)
+        self.facts = FactsClient(self.peers, lambda: live_members, self, Mock(), self.collapser)
 
     async def call(self, *_: object, seconds: float = 1.0, **_options: bool) -> None:
         await asyncio.sleep(max(seconds, self.delays.timeout()))
@@ -66,8 +72,8 @@ class FrozenHolders:
 async def test_frozen_holders_cost_all_steps_of_a_cold_request_one_deadline() -> None:
     node = FrozenHolders(delay=0.001)
     began = node.clock()
-    assert not await node.peer_reports.reports(ContentKey("url:a"), NAME, "registry.test", thorough=False)
-    assert await node.collapser.public_size(TAG) is None
+    assert await node.facts.first_report(QUESTION) == Report()
+    assert await node.facts.public_facts(TAG) is None
     assert await node.peers.find([ContentKey("url:a")]) is None
     assert node.clock() - began == pytest.approx(RESPONSE_SECONDS)
     assert len(node.ranking.failing()) == 3, "none is asked for the first chunk"
@@ -77,7 +83,7 @@ async def test_frozen_holders_cost_all_steps_of_a_cold_request_one_deadline() ->
 async def test_late_holders_have_not_failed_while_all_responses_are_late() -> None:
     node = FrozenHolders(delay=0.5)
     began = node.clock()
-    assert not await node.peer_reports.reports(ContentKey("url:a"), NAME, "registry.test", thorough=False)
+    assert await node.facts.first_report(QUESTION) == Report()
     assert node.clock() - began == pytest.approx(RESPONSE_SECONDS + RESPONSE_SECONDS_MIN)
     assert not node.ranking.failing()
 
@@ -89,8 +95,9 @@ async def test_holders_of_each_entry_are_asked_however_many_nodes_have_the_conte
     peers = Peers(Gossip(nodes), client, Ranking(float, rng), Bitfields(rng), metrics=Metrics(me.name))
     names = [one.name for one in others]
     groups = [set(names[:3]), set(names[3:4]), set(names[:2]), set(names)]
-    peer_reports = PeerReportClient(peers, lambda: LiveMembers.of(me, others), client)
-    await peer_reports.reports(ContentKey("url:a"), NAME, "registry.test", thorough=True, replicas=groups)
+    await FactsClient(peers, lambda: LiveMembers.of(me, others), client, Mock(), Mock()).reports(
+        QUESTION, groups=groups
+    )
     asked = {call.args[0].name for call in client.call.call_args_list}
     assert asked >= {*names[:2], names[3]}
     assert len(asked) <= 9, "four witnesses, the home, and at most four holders"
