@@ -7,6 +7,7 @@ from collections.abc import Callable, Collection, Iterable, Iterator
 
 from app.access.records.fact_files import FactFiles, Scoped
 from app.access.rules.facts import (
+    ALLOWING,
     DENYING,
     THIS_NODE,
     Contains,
@@ -71,7 +72,7 @@ class FactStore:
             stored[identity].append(fact)
         for identity, facts in stored.items():
             self._change(Name(identity), facts)
-        self._tidy_at = 2 * sum(1 for _ in self._all()) + self._limit // 10
+        self._tidy_at = 2 * min(sum(1 for _ in self._all()), self._limit) + self._limit // 10
         if self._files.is_damaged:  # Or the line would cost the same grants again at each start.
             self._is_untidy.set()
 
@@ -218,11 +219,12 @@ def _subject(fact: Fact) -> tuple[bool, str]:
 
 
 def _state(known: Facts, subject: tuple[bool, str]) -> tuple[bool, ...]:
-    """Return whether to advertise a content or principal, whether it is denied, and whether anything is known of it."""
+    """Return whether to advertise a content or principal, whether it is denied or refused, and whether it is known."""
     is_content, name = subject
     if is_content:
         facts = known.about(name)
         return any(isinstance(one, Contains) and one.host for one in facts), any(
             isinstance(one, Verdict) for one in facts
         )
-    return known.allows(name), known.denies(name), bool(known.verdicts(name))
+    is_refused = known.date(name, (Outcome.REFUSED, Outcome.MISSING)) > known.date(name, ALLOWING)
+    return known.allows(name), known.denies(name), is_refused, bool(known.verdicts(name))
