@@ -20,7 +20,6 @@ import zlib
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
-from itertools import product
 from pathlib import Path
 
 from app.cache.layout import DATA_FILE, META_FILE, Layout
@@ -30,7 +29,7 @@ from app.content.names import Name
 from app.content.reference import ImageReference
 from app.migrations.documents import Document, Documents
 from app.migrations.kept_copies import ReadGoals
-from app.migrations.unscoped_facts import PUBLIC, UNKNOWN_HOST, UNKNOWN_SCOPE, anonymous_in
+from app.migrations.unscoped_facts import PUBLIC, UNKNOWN_HOST, UNKNOWN_SCOPE, anonymous_in, refusals, with_scope
 
 _PRINCIPAL = re.compile(r"[0-9a-f]{32}")
 _LINE = re.compile(r"([0-9a-f]{64})\.([a-z-]+)\.([0-9a-f]{32})\.([0-9]{1,15})")
@@ -42,7 +41,6 @@ _AGE_MARK = "cached before 0.2.0"
 
 _OUTCOMES = {"accepted": "member", "one-pull": "member", "holder": "vouched", "cleared": "allowed", "refused": "denied"}
 _SHOWN_TO = {"confirmed in ": "credential", "node-": "credential", "copied in ": "sent", "open in ": "import"}
-_EXTENTS = {"CONTENT": "refused", "CONTENT_UNLESS_DELETED": "missing"}
 
 
 def convert(layout: Layout, documents: Documents, read_goals: ReadGoals) -> None:
@@ -101,6 +99,7 @@ class _OldStores:
 
     def lines(self) -> list[str]:
         """Return the lines of the new file."""
+        self._find_scopes()
         self._convert_public_images()
         self._convert_scopes()
         self._convert_lists()
@@ -121,7 +120,8 @@ class _OldStores:
         principal is a hash of its real scope, and so matches no request in another one.
         """
         grants = record.get("grants", {}).items()
-        is_plain = all(size is None and _PRINCIPAL.fullmatch(key.removeprefix("node-")) for key, size in grants)
+        node = f"node-{identity[:32]}"
+        is_plain = all(size is None and (key == node or _PRINCIPAL.fullmatch(key)) for key, size in grants)
         return is_plain and identity not in self._cached
 
     def _add(self, scope: str, **fields: object) -> None:
@@ -130,11 +130,13 @@ class _OldStores:
     def _add_verdict(self, scope: str, principal: str, outcome: str, **fields: object) -> None:
         self._add(scope, principal=principal, outcome=outcome, user=self._users.get(principal, ""), **fields)
 
-    def _convert_scopes(self) -> None:
+    def _find_scopes(self) -> None:
         for scope in self._by_prefix.values():
             self._scopes_of[anonymous_in(Name(scope))].add(scope)
         for _, record in self._records:
             self._users |= record.get("users", {})
+
+    def _convert_scopes(self) -> None:
         for scope, record in self._records:
             if not self._is_of_scope(scope, record):
                 continue
@@ -169,36 +171,47 @@ class _OldStores:
             elif kind in ("", "pod-") and _PRINCIPAL.fullmatch(prefix):
                 for scope in self._scopes_of.get(prefix) or [_UNKNOWN]:
                     self._convert_grant(scope, _principal(prefix, scope), content, size, to_pod=bool(kind))
-            elif (scope := self._by_prefix.get(prefix, "")) and kind in _SHOWN_TO:
+            elif kind in _SHOWN_TO and not (kind == "open in " and _AGE_MARK in grants):
+                scope = self._by_prefix.get(prefix, _UNKNOWN)
                 if kind == "node-":
-                    self._add_verdict(scope, "node", "member")
-                if kind != "open in " or _AGE_MARK not in grants:
-                    self._add(scope, content=content, shown_to=_SHOWN_TO[kind], size=size, host=UNKNOWN_HOST)
+                    self._add_verdict(scope, key if scope == _UNKNOWN else "node", "member")
+                shown_to = with_scope(_SHOWN_TO[kind], prefix) if scope == _UNKNOWN else _SHOWN_TO[kind]
+                self._add(scope, content=content, shown_to=shown_to, size=size, host=UNKNOWN_HOST)
 
     def _convert_grant(self, scope: str, principal: str, content: str, size: int | None, *, to_pod: bool) -> None:
         self._add(scope, content=content, shown_to=principal, size=size, to_pod=to_pod)
-        if scope != _UNKNOWN and not to_pod:
+        if not to_pod:
             self._add_verdict(scope, principal, "allowed")
-            if size is not None and principal != PUBLIC:  # Only the grants for a digest have a size.
+            if (
+                size is not None and principal != PUBLIC and scope != _UNKNOWN
+            ):  # Only the grants for a digest have a size.
                 self._add(scope, content=content, shown_to="credential", size=size, host=UNKNOWN_HOST)
 
     def _convert_public_images(self) -> None:
-        """Let public content count for the repositories whose cached public manifests list it."""
-        public = {identity[:32]: one["grants"] for identity, one in self._records if "public" in one.get("grants", {})}
-        pending, seen = list(self._images), set(self._images)
+        """Let public content count for the repositories whose cached public manifests list it.
+
+        An image is known by its name, or by its manifest's grant for the anonymous requests in one repository.
+        """
+        public = {identity: one["grants"] for identity, one in self._records if "public" in one.get("grants", {})}
+        pending = [(anonymous_in(Name(scope)), digest) for scope, digest in self._images]
+        for identity in public.keys() & self._folders.keys():
+            for key in filter(_PRINCIPAL.fullmatch, public[identity]):
+                pending += [(key, digest) for digest in self._listed_in(self._folders[identity])]
+        seen = set(pending)
         while pending:
-            scope, digest = pending.pop()
-            if (grants := public.get(content := _hash(digest))) is None:
+            key, digest = pending.pop()
+            if (grants := public.get(_long_hash(digest))) is None:
                 continue
-            self._public.add(scope)
-            self._add_verdict(scope, PUBLIC, "allowed")
-            self._add(scope, content=content, shown_to=PUBLIC, size=grants["public"], host=UNKNOWN_HOST)
-            listed = {(scope, one) for one in self._listed_in(digest)} - seen
+            for scope in self._scopes_of.get(key) or [_UNKNOWN]:
+                self._public.add(scope)
+                self._add_verdict(scope, principal := _principal(key, scope), "allowed")
+                host = "" if scope == _UNKNOWN else UNKNOWN_HOST
+                self._add(scope, content=_hash(digest), shown_to=principal, size=grants["public"], host=host)
+            listed = {(key, one) for one in self._listed_in(self._layout.content(ContentKey(digest)))} - seen
             seen |= listed
             pending += listed
 
-    def _listed_in(self, digest: str) -> Iterator[str]:
-        folder = self._layout.content(ContentKey(digest))
+    def _listed_in(self, folder: Path) -> Iterator[str]:
         if self._documents.read(folder / META_FILE).get("kind") == "manifest":
             with suppress(OSError), (folder / DATA_FILE).open("rb") as file:
                 yield from (one.decode() for one in _DIGEST.findall(file.read(DOCUMENT_SIZE_MAX)))
@@ -207,16 +220,21 @@ class _OldStores:
         unexplained = {}
         for mark, date in self._marks.items():
             kind, key = mark[:-32], mark[-32:]
-            own = {self._by_prefix[key]} if key in self._by_prefix else set()
-            for scope in (scopes := own if kind else self._scopes_of.get(key, set())):
-                principal = PUBLIC if kind == "closed-" else "node" if kind else key
-                self._add_verdict(scope, principal, "hidden" if kind.startswith("hidden-") else "denied", date=date)
-            if not scopes and kind in ("", "closed-"):
-                unexplained[key] = date
+            is_hidden = kind.startswith("hidden-")
+            if kind in ("", "hidden-"):
+                principal, scopes = key, self._scopes_of.get(key, set())
+            else:
+                principal = PUBLIC if kind == "closed-" else "node"
+                scopes = {self._by_prefix[key]} if key in self._by_prefix else set()
+            for scope in scopes:
+                self._add_verdict(scope, principal, "hidden" if is_hidden else "denied", date=date)
+            if not scopes:
+                unexplained[mark] = date
         if unexplained:
             self._convert_single_denials(unexplained)
-        for key, date in unexplained.items():
-            self._add_verdict(_UNKNOWN, key, "denied", date=date)
+        for mark, date in unexplained.items():
+            name = mark.removeprefix("hidden-")
+            self._add_verdict(_UNKNOWN, name, "denied" if name == mark else "hidden", date=date)
 
     def _convert_single_denials(self, marks: dict[str, int]) -> None:
         """Convert and remove the marks that deny one content. They are hashes of a principal and a content key."""
@@ -230,9 +248,10 @@ class _OldStores:
         private = (name for name in self._folders if name[:32] in scopes_with or name[:32] not in self._by_prefix)
         for text in self._keys(private) | {digest for _, digest in self._images}:
             for scope in scopes_with[content := _hash(text)]:
-                for key, (extent, outcome) in product(keys_in[scope], _EXTENTS.items()):
-                    if (date := marks.pop(_hash(f"{key} {extent} {text}"), None)) is not None:
-                        self._add_verdict(scope, _principal(key, scope), outcome, date=date, content=content)
+                for key in keys_in[scope]:
+                    for mark, outcome in refusals(key, text).items():
+                        if (date := marks.pop(mark, None)) is not None:
+                            self._add_verdict(scope, _principal(key, scope), outcome, date=date, content=content)
 
 
 def _principal(key: str, scope: str) -> str:

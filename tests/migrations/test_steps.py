@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from app.access.formats import AccessRecord, copied_in, node_in, record_id
 from app.access.repositories import scope_of
+from app.access.rules.decision import Principals
 from app.cache.document_table import NameTable
 from app.cache.layout import Layout, read_whole, write_whole
 from app.cache.ownership import CacheRefused, owned
@@ -21,9 +21,9 @@ from app.keep.kept_copies import stored_kept_copies
 from app.migrations import FORMAT, migrate
 from app.observability.content_labels import Labels
 from tests.cache.unopened import unopened_cache
+from tests.migrations.records import Migrated, hashed, record_path
 from tests.support.trees import files_in
 
-MARK = "cached before 0.2.0"
 NAME = Name("ab" * 32)
 OF_HEADERS = hashlib.sha256(f"headers:{NAME.identity}".encode()).hexdigest()
 VERSION = {"size": 5, "validator": {"etag": '"1"', "last_modified": None, "size": None}}
@@ -45,6 +45,11 @@ def read(path: Path) -> object:
     return json.loads(read_whole(path))
 
 
+def node_may_read(layout: Layout, image: ImageReference) -> bool:
+    client = Principals("a new password", is_node=True)
+    return Migrated(layout).allows(client, scope_of(image.location), ContentKey(DIGEST))
+
+
 class TestStart:
     def test_new_cache_names_its_format(self, layout: Layout) -> None:
         assert migrate(layout, list) == {}
@@ -53,9 +58,9 @@ class TestStart:
     def test_finished_migration_is_not_repeated(self, layout: Layout) -> None:
         migrate(layout, list)
         layout.prepare()
-        write(layout.access_record("ab"), {"grants": {MARK: None}})
+        write(record_path(layout, "ab"), {"grants": {"public": None}})
         migrate(layout, list)
-        assert layout.access_record("ab").exists()
+        assert record_path(layout, "ab").exists()
 
     def test_folder_of_another_process_is_left_alone(self, layout: Layout) -> None:
         with owned(layout), pytest.raises(CacheRefused, match="in use by another peerd"):
@@ -72,10 +77,10 @@ class TestStart:
 
     def test_damaged_documents_stop_nothing(self, layout: Layout, caplog: pytest.LogCaptureFixture) -> None:
         write(layout.name(OF_HEADERS), HEADER_RECORD)
-        for path in (layout.kept, layout.name(NAME.identity), layout.access_record("ab")):
+        for path in (layout.kept, layout.name(NAME.identity), record_path(layout, "ab")):
             path.parent.mkdir(parents=True, exist_ok=True)
             path.write_bytes(b"\xff\0")
-        before = files_in(layout.root)
+        before = {name: data for name, data in files_in(layout.root).items() if "consent" not in name}
         assert migrate(layout, list) == {}
         assert before.items() <= files_in(layout.root).items()
         assert not caplog.records
@@ -140,31 +145,30 @@ class TestKeptCopies:
     @pytest.mark.parametrize("text", ["alpine:3", "index.docker.io/library/alpine:3", "Reg.Test:443/team/app:1"])
     def test_downloaded_image_gets_subject_tag_and_grant(self, layout: Layout, text: str) -> None:
         image = ImageReference.parse(text)
-        goal, identity = Goal(image), record_id(ContentKey(DIGEST))
+        goal, identity = Goal(image), hashed(DIGEST)
         write(layout.kept, {goal.id: OLD_COPY})
-        write(layout.access_record(identity), {"is_private": True, "grants": {"password": 10}})
+        write(record_path(layout, identity), {"is_private": True, "grants": {"password": 10}})
 
         migrate(layout, lambda: [goal])
 
         copy = stored_kept_copies(layout)[goal.id]
         assert (copy.subject, copy.parts, copy.keys) == (goal.subject, {DIGEST: 10}, (DIGEST,))
         assert {name: str(found.digest) for name, found in copy.resolutions.items()} == {image.name: DIGEST}
-        own = node_in(scope_of(image.location))
-        assert copy.records == {identity: AccessRecord(is_private=True, grants={own: None})}
+        assert node_may_read(layout, image)
 
     @pytest.mark.parametrize("kind", ["copied", "public", "lost", "full"])
     def test_no_grant_is_guessed(self, layout: Layout, kind: str) -> None:
         image = ImageReference.parse("reg.test/team/app:1")
         grants = {
-            "copied": ["password", copied_in(scope_of(image.location))],
+            "copied": ["password", f"copied in {scope_of(image.location).identity[:32]}"],
             "public": ["public"],
             "lost": [],
             "full": map(str, range(64)),
         }
         write(layout.kept, {Goal(image).id: OLD_COPY})
-        write(layout.access_record(record_id(ContentKey(DIGEST))), {"grants": dict.fromkeys(grants[kind])})
+        write(record_path(layout, hashed(DIGEST)), {"grants": dict.fromkeys(grants[kind])})
         migrate(layout, lambda: [Goal(image)])
-        assert stored_kept_copies(layout)[Goal(image).id].records == {}
+        assert not node_may_read(layout, image)
 
     def test_tag_beside_a_digest_counts_only_after_its_deletion(self, layout: Layout) -> None:
         image = ImageReference.parse(f"reg.test/team/app:1@{DIGEST}")
@@ -185,20 +189,6 @@ class TestKeptCopies:
 
 
 class TestAgeMarks:
-    def test_are_deleted_with_the_grants_that_rest_on_them(self, layout: Layout) -> None:
-        marked = {"is_private": True, "grants": {MARK: None, "open in scope": None, "alice": 5}}
-        unmarked = {"is_private": True, "grants": {"alice": 5}}
-        imported = {"grants": {"open in scope": None}}
-        write(layout.access_record("aa"), {"grants": {MARK: None}, "is_of_file": True})
-        write(layout.access_record("bb"), marked)
-        write(layout.access_record("cc"), imported)
-        write(layout.kept, {"goal": OLD_COPY | {"subject": "file", "records": {"aa": marked, "bb": marked}}})
-
-        migrate(layout, list)
-
-        assert {path.stem: read(path) for path in layout.access_records()} == {"bb": unmarked, "cc": imported}
-        assert read(layout.kept)["goal"]["records"] == {"aa": unmarked, "bb": unmarked}
-
     def test_labels_are_created_at_each_start_and_never_replaced(self, layout: Layout) -> None:
         migrate(layout, list)
         layout.labels.unlink()

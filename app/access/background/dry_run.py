@@ -73,7 +73,7 @@ class DryRun(Fallbacks):
         self, request: AccessRequest[Any], key: ContentKey, identity: Identity, known: Knowledge
     ) -> Decision:
         is_any = identity.authorization == ANY_ACCEPTED
-        client = None if is_any else await self.facts.client_in(request, identity, known)
+        client = None if is_any else await self.facts.client_in(request, key, identity, known)
         repeat = partial(self._decide_alone, request, key, client, known)
         # The simulation tests the last identity. The others are expected to fail.
         if isinstance(repeat(), Denied) and identity == request.identities[-1]:

@@ -34,6 +34,7 @@ from app.content.key import ContentKey
 from app.content.location import FileAtUrl, Login
 from app.content.requester import Requester
 from app.errors import PeerdError, UpstreamDenied, anew
+from app.migrations.unscoped_facts import UNKNOWN_SCOPE
 from app.observability.metrics import Metrics
 from app.response_date import ResponseDate
 
@@ -171,9 +172,11 @@ class Fallbacks:
             seconds = max(self.ttl_seconds, PUBLIC_SECONDS) if identity == ANONYMOUS else self.ttl_seconds
             cached = self.check_cache.get(request, identity, seconds)
             return Allowed() if isinstance(cached, Authorized) and cached.key == key else Denied.UNKNOWN
-        if identity != ANONYMOUS and not (known.facts or known.of_parent):
+        if identity != ANONYMOUS and not (
+            known.facts or known.of_parent or self.facts.of(UNKNOWN_SCOPE).about(known.content)
+        ):
             return Denied.UNKNOWN  # This saves the slow hashing of the credential.
-        client = await self.facts.client_in(request, identity, known)
+        client = await self.facts.client_in(request, key, identity, known)
         is_pod = request.location.requester is Requester.POD
         if isinstance(decide(known, client, is_pod=is_pod), Denied):
             await self.facts.add_verdicts(request, key, client, known)

@@ -124,10 +124,12 @@ class ClusterFacts:
         theirs = await self.peers.reports(question, holders=holders, groups=groups)
         return self._noted(question, self.local.report(question) | theirs)
 
-    async def client_in(self, request: AccessRequest[Any], identity: Identity, known: Knowledge) -> Principals:
-        """Return the principals of an identity, and add to `known` their denials whose scope was unknown so far."""
+    async def client_in(
+        self, request: AccessRequest[Any], key: ContentKey, identity: Identity, known: Knowledge
+    ) -> Principals:
+        """Return the principals of an identity, and add to `known` their facts whose scope was unknown so far."""
         client = await self.principals(request, identity)
-        for fact in self.local.place_denials(request.scope, client.current):
+        for fact in self.local.place(request.scope, client.current, key):
             known.facts.add(fact)
         return client
 

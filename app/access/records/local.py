@@ -1,7 +1,7 @@
 """What this node knows about some content: its stored facts, and those that containerd and the kept copies imply."""
 
 from collections import defaultdict
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 
 from app.access.records.peers import Question, Report
@@ -161,21 +161,35 @@ class LocalFacts:
     def _place_unscoped(self, question: Question, images: Sequence[SharedImage]) -> None:
         """Add to a scope the migrated facts that turn out to be about it (`app.migrations.unscoped_facts`)."""
         scope, unscoped = question.scope, self.store.of(UNKNOWN_SCOPE)
-        if not unscoped or any(not one.is_grant for one in self.store.of(scope).about(content_id(question.key))):
+        if not unscoped:
             return
-        self.place_denials(scope, [one.principal for one in self.store.of(scope).all_verdicts()])
+        self.place(scope, [one.principal for one in self.store.of(scope).all_verdicts()], question.key)
+        if any(not one.is_grant for one in self.store.of(scope).about(content_id(question.key))):
+            return
         roots = (content_id(ContentKey.of_digest(image.root)) for image in images)
         is_listed = any(unscoped.shown(root, PUBLIC) for root in roots)
         viewers = unscoped_facts.viewers(scope, question.key, question.host, self._cache, is_listed=is_listed)
         for fact in unscoped.about(content_id(question.key)):
-            if isinstance(fact, Contains) and fact.shown_to in viewers:
-                self.store.add(scope, [Verdict(PUBLIC, Outcome.ALLOWED, UNDATED), replace(fact, shown_to=PUBLIC)])
+            if isinstance(fact, Contains) and (viewer := viewers.get(fact.shown_to)):
+                allowed = [Verdict(PUBLIC, Outcome.ALLOWED, UNDATED)] if viewer == PUBLIC else []
+                self.store.add(scope, [*allowed, replace(fact, shown_to=viewer)])
 
-    def place_denials(self, scope: Name, principals: Collection[str]) -> list[Fact]:
-        """Add to a scope the migrated denials of some principals, whose scope was not known. Return the new ones."""
-        unscoped = self.store.of(UNKNOWN_SCOPE)
-        names = {one: one for one in principals} | {PUBLIC: unscoped_facts.anonymous_denial_in(scope)}
-        found = [replace(one, principal=name) for name, former in names.items() for one in unscoped.verdicts(former)]
+    def place(self, scope: Name, principals: Iterable[str], key: ContentKey) -> list[Fact]:
+        """Add to a scope the migrated facts about some principals and `key`, whose scope was not known.
+
+        Return the new facts.
+        """
+        unscoped, content = self.store.of(UNKNOWN_SCOPE), content_id(key)
+        found: list[Fact] = []
+        for principal in {PUBLIC, *principals} if unscoped else ():
+            verdicts = unscoped.verdicts(name := unscoped_facts.former_name(scope, principal))
+            found += [replace(one, principal=principal) for one in verdicts]
+            found += [one for one in unscoped.about(content) if one.principal == name]
+            for mark, outcome in unscoped_facts.refusals(name, key.text).items():
+                found += [
+                    Verdict(principal, Outcome(outcome), one.date, "", content) for one in unscoped.verdicts(mark)
+                ]
+            self.store.remove(UNKNOWN_SCOPE, [one for one in verdicts if one.is_grant])  # Or it could outlast a denial.
         return self.store.add(scope, found)
 
     def _in_use(self) -> tuple[set[Name], set[str]]:
