@@ -7,6 +7,7 @@ from unittest.mock import AsyncMock
 
 import pytest
 
+from app.access.records.store import FactStore
 from app.admin.purge import Purger
 from app.cache.entry import Entry
 from app.cache.layout import Meta
@@ -31,7 +32,13 @@ async def test_content_of_containerd_stays(tmp_path: Path) -> None:
         entry = ContainerdEntry(Meta(ContentKey.of_digest(digest), 7, CHUNK, digest, verified=True), None)
         entry.commit(0, bytes(32), 0.0)
         it.cache.adopt(entry)
-        purger = Purger(it.cache, cast("Resolver", None), threads=it.threads, registry_hosts=())
+        purger = Purger(
+            it.cache,
+            cast("Resolver", None),
+            FactStore(it.cache, lambda: ((), ())),
+            threads=it.threads,
+            registry_hosts=(),
+        )
         assert await purger.purge(PurgeInstruction(str(digest))) == PurgeResult()
         assert it.cache.get(entry.meta.key) is entry
 
@@ -45,6 +52,12 @@ async def test_encoded_file_is_purged(encoding: str | None, tmp_path: Path) -> N
     async with running_core(tmp_path, []) as it:
         key = ContentKey.of_url(url, validator, encoding)
         it.cache.create(Meta(key, 9, CHUNK, None, validator=validator))
-        purger = Purger(it.cache, cast("Resolver", resolver), threads=it.threads, registry_hosts=())
+        purger = Purger(
+            it.cache,
+            cast("Resolver", resolver),
+            FactStore(it.cache, lambda: ((), ())),
+            threads=it.threads,
+            registry_hosts=(),
+        )
         assert (await purger.purge(PurgeInstruction(url))).contents == 1
         assert it.cache.get(key) is None

@@ -11,8 +11,11 @@ from urllib.parse import quote
 
 import pytest
 
+from app.access.records.store import keys_of
+from app.access.rules.facts import PUBLIC
 from app.api_client import api
 from app.api_client.node import NodeRefused
+from app.content.names import Name
 from app.demo.image import DemoImage, ImagePart
 from app.peer_rpc.calls import LARGE_SIZE_MAX
 from tests.admin.conftest import client
@@ -104,7 +107,8 @@ def test_after_a_purge_on_all_nodes_no_node_advertises_the_image(
     assert purge.forgotten_bytes == sum(one.forgotten_bytes for one in purge.nodes)
     assert not any(digests(built.index, built.manifest, *built.blobs) & held(node) for node in nodes)
     wait_until_agreed(nodes)
-    assert keys_known(nodes) == keys_before
+    of_verdict = len(keys_of(Name.of_scope(f"{NAME}/{name}"), PUBLIC))  # The repository is still known to be public.
+    assert keys_known(nodes) == [[count + of_verdict for count in counts] for counts in keys_before]
     pull(nodes[0], name, built)
     assert images.copies_of(built) >= copies + 1
 

@@ -60,7 +60,7 @@ async def test_documents_displace_old_content_but_no_kept_content_or_tag(tmp_pat
         names.put(tag := Name.of_tag("reg.test", "app", "1"), Resolution(2, Digest.of(b"{}"), MANIFEST))
         for url in URLS:
             names.put(Name.of_url(url), LARGE)
-            facts.add(Name.of_file_scope(url), PRIVATE)
+            facts.add(Name.of_scope(url), PRIVATE)
         await cache.watch.restore_reserve()
         assert [entry.whole for entry in entries] == [True, False, True, True]
         assert names.get(tag) is not None
@@ -91,11 +91,11 @@ async def test_blocks_are_counted_across_a_restart_until_they_are_deleted(tmp_pa
 async def test_facts_that_a_larger_quota_left_are_trimmed(tmp_path: Path) -> None:
     facts = FactStore(unopened_cache(tmp_path), lambda: ((), ()))
     for number in range(1000):
-        facts.add(Name.of_file_scope(f"https://files.test/{number}"), PRIVATE)
+        facts.add(Name.of_scope(f"https://files.test/{number}"), PRIVATE)
     facts = FactStore(cache := unopened_cache(tmp_path, QUOTA), lambda: ((), ()))
     assert cache.usage.document_blocks > 10
     async with Tasks() as tasks:
         tasks.create_task(facts.run(), name="tidying")
-        facts.add(Name.of_file_scope("https://files.test/new"), PRIVATE)
+        facts.add(Name.of_scope("https://files.test/new"), PRIVATE)
         await until(lambda: cache.usage.document_blocks <= 10)
     assert sum(blocks_of(file.stat().st_size) for file in cache.layout.facts.iterdir()) <= 10

@@ -63,7 +63,9 @@ class FrozenHolders:
         self.collapser = PeerCollapser(lambda: live_members, self, self.ranking)
         self.facts = FactsClient(self.peers, lambda: live_members, self, Mock(), self.collapser)
 
-    async def call(self, *_: object, seconds: float = 1.0, **_options: bool) -> None:
+    async def call(
+        self, _member: object, _path: str, _read: object, _body: object = None, seconds: float = 1.0, **_options: bool
+    ) -> None:
         await asyncio.sleep(max(seconds, self.delays.timeout()))
         raise SourceUnavailable("timed out")
 
@@ -100,7 +102,8 @@ async def test_holders_of_each_entry_are_asked_however_many_nodes_have_the_conte
     )
     asked = {call.args[0].name for call in client.call.call_args_list}
     assert asked >= {*names[:2], names[3]}
-    assert len(asked) <= 9, "four witnesses, the home, and at most four holders"
+    owners = {one.name for one in LiveMembers.of(me, others).owners(chunk_hash("url:a", 0))}
+    assert len(asked - owners) <= 8, "four witnesses, and at most four holders"
 
 
 @pytest.mark.parametrize("seed", range(4))

@@ -345,7 +345,9 @@ class Answering:
         self.asked: list[tuple[str, Any]] = []
         self.delays = Delays(time.monotonic)
 
-    async def call(self, _member: object, path: str, read: Callable, body: bytes = b"null", **_: object) -> object:
+    async def call(
+        self, _member: object, path: str, read: Callable, body: bytes = b"null", *_seconds: float, **_: object
+    ) -> object:
         self.asked.append((path, json.loads(body)))
         return read(self._answer)
 

@@ -150,7 +150,7 @@ async def test_overloaded_nodes_are_asked_only_for_manifests(delay: float, asked
         members.delays.add(delay)
     names = PeerCollapser(lambda: LiveMembers(ORDER[7], MEMBERS), cast("PeerClient", members), new_ranking())
     await names.resolve(NAME, TAG)
-    await names.public_size(TAG)
+    await names.public_facts(TAG)
     assert members.asked == asked
     await names.manifest(TAG)
     assert members.asked == asked + 1
