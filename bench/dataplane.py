@@ -422,7 +422,8 @@ def small(folder: Path, stack: ExitStack, programs: Programs, rounds: int, secon
     servers, store = start_servers(folder, stack, programs)
 
     def manifests(server: Server) -> Callable[[], Request]:
-        return lambda: (f"{path}?ns=r.test" if server.is_node else path, {})
+        # Any other client's request for a manifest begins a pull, and so goes to the registry.
+        return lambda: (f"{path}?ns=r.test" if server.is_node else path, {"User-Agent": "containerd/2.0.0"})
 
     def ranges(server: Server) -> Callable[[], Request]:
         target = f"/blobs/http://127.0.0.1:{store}/blob" if server.is_node else "/blob"

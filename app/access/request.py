@@ -194,6 +194,10 @@ class UpstreamLookup(ABC, Generic[T]):
         """
         return None
 
+    def use(self, identity: Identity) -> None:  # noqa: ARG002 -- for subclasses
+        """Download the content with `identity`, which is the one that may read it."""
+        return
+
     async def true_size(self, version: ContentVersion[T]) -> int | None:
         """Return the size in bytes that the content really has, or None if that is unknown.
 

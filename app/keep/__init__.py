@@ -10,15 +10,15 @@ The package works with these things:
 
     list entry      An item of the list: some content, a selector for nodes, and perhaps a number of `copies`.
     goal            The content of a list entry, on a node that should have it. The node follows its tag or branch.
-    kept copy       The last version of a goal that was complete on this node. One record has its parts, names, date
-                    and grants. A kept copy is never evicted, and survives a restart.
+    kept copy       The last version of a goal that was complete on this node. One record has its parts, names and
+                    date. A kept copy is never evicted, and survives a restart.
     replica         A node that has a kept copy.
     advertisement   What a node says about itself in gossip, such as "I keep this goal in this version".
 
 It follows four rules:
 
 1. There is no leader. Each node computes its own goals from its list and the other nodes' advertisements.
-2. An old version is replaced only when the next version is complete, with its grants (the records of who may read it).
+2. An old version is replaced only when the next version is complete, with the facts about who may read it.
    If both versions do not fit, the old version may be given up earlier: see "Making room" below.
 3. The last copy of listed content is given up only if direct requests to upstream have just found the current version.
    For an image, they check its manifests and blobs too, and for a model, its list of files. Gossip may be outdated. So
@@ -98,7 +98,7 @@ changes. The loops compare these counters every second, and compute their result
     the list, and this node's goals                        `KeptList.revision`
     the advertisements that this node has looked up        `Advertisements.revision`
     the kept copies, and whether the cache has all parts   `KeptCopies.revision`
-    denials, access lists and the records of scopes        `LocalRecords.scope_revision`
+    who is allowed or denied in each scope                 `FactStore.revision`
     the snapshots of unpacked images                       `Unpacker.losses`
 
 The first counter includes the next two. A status request does not rely on the counters: it checks each ready goal anew.
@@ -142,7 +142,6 @@ The modules
     other nodes    `replica_versions` asks other replicas, and responds to them. `registry_check` asks a registry for
                    all parts of an image.
     status         `status` collects the nodes' reports, and `status_rows` combines them.
-    access         `repositories` tells `app.access` what is listed, and which nodes keep it. `public_recheck` ends
-                   outdated denials.
+    access         `repositories` tells `app.access` what is listed, and which nodes keep it.
     no I/O         `rules` has the decisions, `goal` the state, and `formats` what is stored or sent.
 """

@@ -58,11 +58,10 @@ class CachedFile:
 
 
 class Client:
-    """Sends requests for one file or manifest. `remember` is what a route does."""
+    """Sends requests for one file. `remember` is what a route does."""
 
-    def __init__(self, kind: str = "file") -> None:
+    def __init__(self) -> None:
         self.reader = CachedFile()
-        self.kind = cast("Any", kind)
         self.metrics = Metrics("node")
         self.transfers = Transfers(sent=lambda *_: None)
         self.fast_path = FastPath(cast("Reader", self.reader), self.transfers, self.metrics)
@@ -70,10 +69,6 @@ class Client:
     def remember(self, *headers: tuple[str, str], target: bytes = TARGET) -> None:
         scope = {"type": "http", "method": "GET", "raw_path": target, "query_string": b"", "headers": raw(headers)}
         request, response_headers, unused = Request(scope), {"ETag": '"1"'}, cast("Any", None)
-        if self.kind == "manifest":
-            found: Any = SimpleNamespace(entry=self.reader.entry, media_type="a/b")
-            self.fast_path.remember_manifest(request, found, response_headers)
-            return
         content = FoundContent(
             Found(Mock(stat=Stat(None, None)), self.reader.entry),
             response_headers,
@@ -162,13 +157,6 @@ async def test_chunks_are_checked_again_if_they_cannot_be_read(client: Client) -
     assert [one.state for one in client.transfers] == ["broken"]
 
 
-async def test_manifest_is_sent_whole() -> None:
-    client = Client("manifest")
-    client.remember()
-    response = await client.get(("Range", "bytes=10-19"))
-    assert (response.status, response.body.count) == (200, SIZE)
-
-
 @pytest.mark.parametrize(
     "header",
     [
@@ -209,12 +197,8 @@ async def test_response_is_only_for_clients_with_the_same_credential() -> None:
     assert await client.get(("Authorization", "Basic eA=="), ("Authorization", "Basic eA==")) is None
 
 
-async def test_route_responds_if_a_manifest_must_be_fetched_or_was_replaced() -> None:
-    client = Client("manifest")
-    client.remember()
-    client.reader.is_cached = False
-    assert await client.get() is None
-    client.reader.is_cached, client.reader.current = True, False
+async def test_route_responds_if_the_file_was_replaced(client: Client) -> None:
+    client.reader.current = False
     assert await client.get() is None
 
 

@@ -237,7 +237,13 @@ async def response_to(listener: PeerListener, line: str, headers: dict[str, str]
     """Status, headers in lower case, and the body unless it is sent from a file."""
     method, path = line.split()
     raw_headers = [(name.encode(), value.encode()) for name, value in headers.items()]
-    scope: dict[str, Any] = {"type": "http", "method": method, "path": path, "headers": raw_headers}
+    scope: dict[str, Any] = {
+        "type": "http",
+        "method": method,
+        "path": path,
+        "query_string": b"",
+        "headers": raw_headers,
+    }
     send = AsyncMock()
     await listener(scope, AsyncMock(return_value={"type": "http.request", "body": body}), send)
     head, *rest = (call.args[0] for call in send.call_args_list)

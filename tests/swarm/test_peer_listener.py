@@ -71,6 +71,7 @@ class Asker:
             "type": "http",
             "method": "GET",
             "path": f"/contents/{key}",
+            "query_string": b"",
             "headers": [
                 (b"range", f"bytes={first * CHUNK}-{stop * CHUNK - 1}".encode()),
                 (b"x-ms-peerd-run", until.encode()),
@@ -230,6 +231,7 @@ async def ask(
         "type": "http",
         "method": "GET" if lease is None else "POST",
         "path": f"/contents/{key}{'' if lease is None else '/lease'}",
+        "query_string": b"",
         "headers": [(name.lower().encode(), value.encode()) for name, value in named.items()],
     }
     messages = []

@@ -140,6 +140,7 @@ class Authorizer:
                 if not isinstance(allowed, Allowed) or allowed.proof is None or allowed.proof.date == UNDATED:
                     continue
                 size = allowed.proof.size
+            lookup.use(identity)
             with suppress(WrongSize):
                 await check_size(request, lookup, version := request.digest_version.with_size(size))
                 self.metrics.count_access_check("given", source)
@@ -315,6 +316,7 @@ class Authorizer:
             # The response may be a login page. Drop its details, so that the page's size is not stored as the size of
             # content that a credential would get.
             version = request.digest_version.with_size(version.size)
+        lookup.use(identity)
         await check_size(request, lookup, version)
         pinned, of_pinned = lookup.by_digest(version) or (request, lookup)
         # Any account may read a public image, so a credential shows a membership only if the image is not public.

@@ -83,6 +83,11 @@ class AtRegistry(UpstreamLookup[T], Generic[At, T]):
         """See `UpstreamLookup`."""
         return (await self._login_state(identity)).has_failed
 
+    def use(self, identity: Identity) -> None:
+        """See `UpstreamLookup`. A registry may hide the content from the client's own credential with a 404."""
+        if identity.is_node:
+            self._location = replace(self._location, authorization=None)
+
     async def _login_state(self, identity: Identity) -> LoginState:
         if isinstance(asked := self._asked(identity, Login()), FileAtUrl):
             return LoginState()

@@ -15,9 +15,10 @@ from app.access.checks.authorizer import with_node_credential
 from app.access.checks.lookups import AtRegistry
 from app.access.checks.requests import Requests, in_repository
 from app.access.outages import SILENT_IMAGE_SECONDS, Fallback, NoUsableResponse, OutageDetector, PullStep
+from app.access.repositories import scope_of
 from app.access.request import AccessRequest, ContentVersion, KeptTag, UpstreamLookup
 from app.access.rules.decision import ANONYMOUS, Denied, Identity, is_refusal, outcome_of
-from app.access.rules.facts import Outcome
+from app.access.rules.facts import THIS_NODE, Outcome
 from app.content.key import ContentKey
 from app.content.keyed_hash import KeyedHash
 from app.content.location import Login, ManifestInRegistry
@@ -93,7 +94,11 @@ class TagLookup(AtRegistry[ManifestInRegistry, Resolution]):
         of_node = next((error for identity, error in errors.items() if identity.is_node), None)
         if of_node is None or (client != ANONYMOUS and isinstance(of_node, UpstreamDenied)):
             return errors[client]
-        return of_node
+        # The 404 may also be a denial, which must not keep a client from sending its own secret.
+        scope, authorizer = scope_of(self._location), self._context.authorizer
+        is_deletion = scope in authorizer.kept.scopes() or authorizer.facts.of(scope).is_member(THIS_NODE)
+        may_log_in = self._location.can_log_in and isinstance(errors[client], UpstreamDenied)
+        return errors[client] if may_log_in and isinstance(of_node, ContentUnknown) and not is_deletion else of_node
 
 
 class Tags:
