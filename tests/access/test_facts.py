@@ -104,7 +104,7 @@ def test_only_a_later_date_is_news() -> None:
         pytest.param(Contains("layer", SOME_CREDENTIAL, 2), True, id="shown to a credential"),
     ],
 )
-def test_what_peers_are_told(fact: Fact, is_sent: bool) -> None:
+def test_which_facts_are_sent_to_peers(fact: Fact, is_sent: bool) -> None:
     assert Facts([said(MEMBER, 1), fact]).is_for_peers(fact) is is_sent
 
 
