@@ -29,7 +29,7 @@ from app.access.records.store import keys_of
 from app.access.repositories import Repositories
 from app.access.request import AccessRequest, ContentVersion, Kept
 from app.access.rules.decision import ANONYMOUS, Identity
-from app.access.rules.facts import Fact
+from app.access.rules.facts import Fact, content_id
 from app.access.rules.policy import POLICIES, AccessPolicy, Mode
 from app.cache.chunk_cache import ChunkCache
 from app.concurrency.tasks import Tasks
@@ -44,6 +44,7 @@ from app.errors import ContentUnknown, PeerdError, UpstreamDenied, UpstreamDown
 from app.observability.metrics import Metrics
 from app.upstream.auth.token import LoginState
 from app.upstream.lookup_progress import Probed
+from tests.access.world import basic
 from tests.cache.unopened import unopened_cache
 from tests.support import oci
 
@@ -52,7 +53,7 @@ SCOPE = Name.of_scope(f"{HOST}/{REPOSITORY}")
 MANIFEST, OTHER_MANIFEST, LAYER = Digest.of(b"manifest"), Digest.of(b"other manifest"), Digest.of(b"layer")
 IMAGE = ManifestInRegistry(HOST, REPOSITORY, MANIFEST, requester=Requester.NODE)
 INTERVAL_SECONDS = 60.0
-ALICE, BOB = Identity("Basic alice"), Identity("Basic bob")
+ALICE, BOB = Identity(basic("alice")), Identity(basic("bob"))
 
 Part = BlobInRegistry | ManifestInRegistry
 
@@ -155,7 +156,7 @@ class _Upstream:
         return await self.registry.size_for(identity, digest)
 
 
-class _Finder:
+class Finder:
     """Stands in for the resolver. All blobs and manifests have SIZE bytes."""
 
     def __init__(self, cache: ChunkCache) -> None:
@@ -230,7 +231,8 @@ class _Network(Peers):
         return await self.reports(question)
 
     async def reports(self, question: Question, **_: object) -> Report:
-        return self._reports(self._others(), question)
+        claiming = self._knowing(question.scope, content_id(question.key))
+        return self._reports([*claiming, *self._others()[: self.cluster.asked_max]], question)
 
     async def reports_on(self, question: Question, principal: str) -> Report:
         return self._reports(self._knowing(question.scope, principal), question)
@@ -251,8 +253,8 @@ class _Network(Peers):
     def _others(self) -> list["GatedNode"]:
         return [one for one in self.cluster.nodes if one is not self.me]
 
-    def _knowing(self, scope: Name, principal: str) -> list["GatedNode"]:
-        return [one for one in self._others() if one.advertised.issuperset(keys_of(scope, principal))]
+    def _knowing(self, scope: Name, subject: str) -> list["GatedNode"]:
+        return [one for one in self._others() if one.advertised.issuperset(keys_of(scope, subject))]
 
     def _reports(self, nodes: Iterable["GatedNode"], question: Question) -> Report:
         return reduce(operator.or_, (one.facts.local.report(question, is_for_peer=True) for one in nodes), Report())
@@ -368,7 +370,7 @@ class GatedNode:
         return self._requests(Authorizer(*common, outages, Fallbacks(*common)))
 
     def _requests(self, authorizer: Authorizer) -> Requests:
-        finder, upstream = _Finder(self.cache), _Upstream(self._cluster.registry, self)
+        finder, upstream = Finder(self.cache), _Upstream(self._cluster.registry, self)
         return Requests(authorizer.policy, LookupContext(authorizer, finder, finder, upstream, None), Repositories({}))
 
 
@@ -386,6 +388,7 @@ class Authorizers:
 
     Attributes:
         sent: the receiver and the facts of each exchange that a node has begun.
+        asked_max: how many nodes are asked about content besides those that advertise it; None for all.
     """
 
     folder: Path
@@ -394,6 +397,7 @@ class Authorizers:
     nodes: list[GatedNode] = field(default_factory=list)
     replicas: list[GatedNode] | None = None
     sent: list[tuple[str, Sequence[Fact]]] = field(default_factory=list)
+    asked_max: int | None = None
     now: float = 1_800_000_000.0
     started: int = 0
 

@@ -1,4 +1,4 @@
-"""The gate's decisions about content with a digest."""
+"""The authorizer's decisions about content with a digest."""
 
 import asyncio
 from dataclasses import replace
@@ -6,18 +6,29 @@ from unittest.mock import patch
 
 import pytest
 
-from app.access.background.dry_run import DryRun
-from app.access.formats import GRANTS_MAX, PUBLIC, AccessRecord, record_id
+from app.access.checks.fallbacks import PUBLIC_SECONDS
 from app.access.records.principals import PrincipalNames
-from app.access.records.source import PUBLIC_SECONDS
 from app.access.request import ContentVersion
-from app.access.rules.decision import ANONYMOUS, Allowed, Denied, Identity
+from app.access.rules.decision import ANONYMOUS, Identity
+from app.access.rules.facts import PASSWORDS_MAX, PRINCIPALS_MAX
 from app.access.rules.policy import POLICIES, Mode
 from app.content.key import ContentKey
 from app.content.requester import Requester
-from app.errors import ContentUnknown, Unobtainable, UpstreamUnavailable
-from app.response_date import ResponseDate
-from tests.access.authorizers import ALICE, BOB, LAYER, MANIFEST, SIZE, TTL_SECONDS, Authorizers, subject
+from app.errors import ContentUnknown, Unobtainable, UpstreamDenied, UpstreamUnavailable
+from app.resolver.fingerprints import Fingerprints
+from tests.access.authorizers import (
+    ALICE,
+    BOB,
+    LAYER,
+    MANIFEST,
+    OTHER_MANIFEST,
+    SIZE,
+    TTL_SECONDS,
+    Authorizers,
+    Finder,
+    subject,
+)
+from tests.support.trees import files_in
 from tests.upstream.registry import basic
 
 OWN_HOST = "own.test"
@@ -25,7 +36,7 @@ OWN_HOST = "own.test"
 
 @pytest.mark.parametrize("mode", [Mode.AUTO, Mode.UPSTREAM])
 async def test_consent_expires(authorizers: Authorizers, mode: Mode) -> None:
-    node, authorizers.registry.sizes = await authorizers.node(mode), {ALICE: SIZE}
+    node, authorizers.registry.sizes = authorizers.node(mode), {ALICE: SIZE}
     assert await node.admits(LAYER, ALICE)
     authorizers.registry.sizes, authorizers.registry.asked = {}, []
     authorizers.now += TTL_SECONDS - 1
@@ -36,23 +47,72 @@ async def test_consent_expires(authorizers: Authorizers, mode: Mode) -> None:
 
 @pytest.mark.parametrize("mode", [Mode.AUTO, Mode.UPSTREAM])
 async def test_consent_is_for_one_credential_and_one_digest(authorizers: Authorizers, mode: Mode) -> None:
-    node, authorizers.registry.sizes = await authorizers.node(mode), {ALICE: SIZE}
+    node, authorizers.registry.sizes = authorizers.node(mode), {ALICE: SIZE}
     assert [await node.admits(LAYER, one) for one in (ALICE, BOB, ANONYMOUS)] == [True, False, False]
     authorizers.registry.sizes = {}
     assert not await node.admits(MANIFEST, ALICE)
 
 
-async def test_public_content_costs_the_cluster_one_request(authorizers: Authorizers) -> None:
-    first, second, authorizers.registry.sizes = await authorizers.node(), await authorizers.node(), {ANONYMOUS: SIZE}
-    assert await first.admits(LAYER, ALICE)
-    first.restart()
+async def test_pull_asks_once_however_fresh_its_verdict_is(authorizers: Authorizers) -> None:
+    node, authorizers.registry.sizes = authorizers.node(), {ALICE: SIZE}
+    assert await node.pulls(ALICE)
+    authorizers.registry.asked = []
+    assert (await node.pulls(ALICE), authorizers.registry.asked) == (True, [ALICE])
+    authorizers.registry.sizes = {}
+    assert [await node.pulls(ALICE), await node.admits(LAYER, ALICE)] == [False, False]
+
+
+async def test_pull_reuses_a_verdict_if_the_operator_has_set_its_lifetime(authorizers: Authorizers) -> None:
+    node, authorizers.registry.sizes = authorizers.node(checks_each_pull=False), {ALICE: SIZE}
+    assert await node.pulls(ALICE)
+    authorizers.registry.asked = []
+    assert (await node.pulls(ALICE), authorizers.registry.asked) == (True, [])
+
+
+@pytest.mark.parametrize("client", [ANONYMOUS, ALICE], ids=["public", "private"])
+async def test_layer_costs_the_cluster_one_request(authorizers: Authorizers, client: Identity) -> None:
+    first, second, authorizers.registry.sizes = authorizers.node(), authorizers.node(), {client: SIZE}
+    assert await first.pulls(client)
+    await first.restart()
     authorizers.now += 100 * TTL_SECONDS
-    assert [await first.admits(LAYER), await second.admits(LAYER, BOB)] == [True, True]
-    assert authorizers.registry.asked == [ANONYMOUS]
+    authorizers.registry.asked = []
+    assert [await first.pulls(client), await second.pulls(client)] == [True, True]
+    assert authorizers.registry.asked.count(client) == 2
+
+
+async def test_public_content_of_another_repository_needs_a_response_of_this_one(authorizers: Authorizers) -> None:
+    node, authorizers.registry.sizes = authorizers.node(), {ANONYMOUS: SIZE}
+    assert await node.pulls(repository="other/app")
+    authorizers.registry.lacks = {LAYER}
+    for _ in ("normally", "in an outage"):
+        assert [await node.admits(MANIFEST), await node.admits(LAYER)] == [True, False]
+        authorizers.begin_outage()
+
+
+async def test_account_that_has_pulled_a_public_image_gets_no_private_one(authorizers: Authorizers) -> None:
+    """Any account may read a public repository."""
+    node = authorizers.node()
+    authorizers.accept(ANONYMOUS, BOB)
+    assert await node.pulls(BOB)
+    authorizers.accept(ALICE)
+    assert await node.admits(OTHER_MANIFEST, ALICE)
+    authorizers.begin_outage()
+    assert [await node.admits(OTHER_MANIFEST, one) for one in (ALICE, BOB, ANONYMOUS)] == [True, False, False]
+
+
+async def test_registry_may_refuse_one_manifest_of_a_repository(authorizers: Authorizers) -> None:
+    node, authorizers.registry.sizes = authorizers.node(), {ALICE: SIZE}
+    assert await node.pulls(ALICE)
+    authorizers.registry.failure = UpstreamDenied("it has vulnerabilities", status=412)
+    assert not await node.pulls(ALICE)
+    authorizers.registry.failure = None
+    assert await node.admits(OTHER_MANIFEST, ALICE)
+    authorizers.begin_outage()
+    assert [await node.admits(one, ALICE) for one in (MANIFEST, OTHER_MANIFEST)] == [False, True]
 
 
 async def test_host_that_no_option_names_makes_a_digest_public_only_at_itself(authorizers: Authorizers) -> None:
-    first, second, authorizers.registry.sizes = await authorizers.node(), await authorizers.node(), {ANONYMOUS: SIZE}
+    first, second, authorizers.registry.sizes = authorizers.node(), authorizers.node(), {ANONYMOUS: SIZE}
     assert await first.admits(LAYER, host=OWN_HOST)
     authorizers.registry.sizes = {ALICE: SIZE}
     assert [await first.admits(LAYER), await second.admits(LAYER)] == [False, False]
@@ -60,14 +120,14 @@ async def test_host_that_no_option_names_makes_a_digest_public_only_at_itself(au
 
 
 async def test_login_page_with_another_size_is_no_consent(authorizers: Authorizers) -> None:
-    node, authorizers.registry.sizes = await authorizers.node(), {ANONYMOUS: 300, BOB: 300, ALICE: SIZE}
+    node, authorizers.registry.sizes = authorizers.node(), {ANONYMOUS: 300, BOB: 300, ALICE: SIZE}
     for _ in ("normally", "in an outage"):
         assert [await node.admits(LAYER, one) for one in (ANONYMOUS, BOB, ALICE)] == [False, False, True]
         authorizers.begin_outage()
 
 
 async def test_denial_is_repeated_briefly_without_a_request(authorizers: Authorizers) -> None:
-    node = await authorizers.node()
+    node = authorizers.node()
     assert not await node.admits(LAYER, ALICE)
     authorizers.registry.sizes, authorizers.registry.asked = {ALICE: SIZE}, []
     assert (await node.admits(LAYER, ALICE), authorizers.registry.asked) == (False, [])
@@ -76,26 +136,26 @@ async def test_denial_is_repeated_briefly_without_a_request(authorizers: Authori
 
 
 async def test_private_repository_is_not_asked_anonymously_again(authorizers: Authorizers) -> None:
-    node, authorizers.registry.sizes = await authorizers.node(), {ALICE: SIZE}
+    node, authorizers.registry.sizes = authorizers.node(), {ALICE: SIZE}
     assert [await node.admits(MANIFEST, ALICE), await node.admits(LAYER, ALICE)] == [True, True]
     assert authorizers.registry.asked == [ANONYMOUS, ALICE, ALICE]
 
 
-async def test_public_layer_is_not_recorded_as_a_public_manifest_of_its_repository(authorizers: Authorizers) -> None:
-    node = await authorizers.node()
-    authorizers.registry.sizes = {ANONYMOUS: SIZE}
-    assert await node.admits(LAYER)
-    assert not await node.cluster_records.is_public_in(subject(LAYER))
+async def test_response_for_a_blob_opens_nothing_else_of_its_repository(authorizers: Authorizers) -> None:
+    node, authorizers.registry.sizes = authorizers.node(), {ALICE: SIZE, BOB: SIZE}
+    assert [await node.pulls(ALICE), await node.admits(LAYER, BOB)] == [True, True]
+    authorizers.begin_outage()
+    assert [await node.admits(one, BOB) for one in (LAYER, MANIFEST)] == [True, False]
 
 
 async def test_only_accepted_credentials_work_in_an_outage_on_any_node(authorizers: Authorizers) -> None:
     first, second, authorizers.registry.sizes = (
-        await authorizers.node(),
-        await authorizers.node(),
+        authorizers.node(),
+        authorizers.node(),
         {ALICE: SIZE, BOB: SIZE},
     )
     assert await first.admits(LAYER, ALICE)
-    first.restart()
+    await first.restart()
     authorizers.begin_outage()
     for node in (first, second):
         assert [await node.admits(LAYER, one) for one in (ALICE, BOB, ANONYMOUS)] == [True, False, False]
@@ -103,12 +163,12 @@ async def test_only_accepted_credentials_work_in_an_outage_on_any_node(authorize
 
 
 async def test_only_accepted_credentials_may_read_a_version_without_upstream(authorizers: Authorizers) -> None:
-    node = await authorizers.node()
+    node = authorizers.node()
     authorizers.registry.sizes = {ALICE: SIZE}
     assert await node.admits(LAYER, ALICE)
     authorizers.begin_outage()
     version = ContentVersion(ContentKey.of_digest(LAYER), None)
-    may_read = node._authorizer.fallbacks.may_read
+    may_read = node.authorizer.fallbacks.may_read
     assert [await may_read(subject(LAYER, one), one, version) for one in (ALICE, BOB, ANONYMOUS)] == [
         True,
         False,
@@ -117,56 +177,50 @@ async def test_only_accepted_credentials_may_read_a_version_without_upstream(aut
 
 
 async def test_refused_credential_stays_refused_in_an_outage(authorizers: Authorizers) -> None:
-    node, authorizers.registry.sizes = await authorizers.node(), {ALICE: SIZE}
+    node, authorizers.registry.sizes = authorizers.node(), {ALICE: SIZE}
     assert await node.admits(LAYER, ALICE)
     authorizers.registry.sizes = {}
     authorizers.now += TTL_SECONDS
     assert not await node.admits(LAYER, ALICE)
-    node.restart()
+    await node.restart()
     authorizers.begin_outage()
     assert not await node.admits(LAYER, ALICE)
 
 
 async def test_denial_outweighs_the_grants_of_other_nodes_and_is_not_undone_by_them(authorizers: Authorizers) -> None:
     first, second, authorizers.registry.sizes = (
-        await authorizers.node(),
-        await authorizers.node(),
+        authorizers.node(),
+        authorizers.node(),
         {ALICE: SIZE, BOB: SIZE},
     )
     assert [await first.admits(LAYER, one) for one in (ALICE, BOB)] == [True, True]
     del authorizers.registry.sizes[BOB]
     assert not await second.admits(MANIFEST, BOB)
-    second.restart()
+    await second.restart()
     authorizers.begin_outage()
     assert [await second.admits(LAYER, one) for one in (ALICE, BOB)] == [True, False]
 
 
-async def test_consent_from_memory_is_recorded_if_the_first_request_failed(authorizers: Authorizers) -> None:
-    node, authorizers.registry.sizes = await authorizers.node(), {ALICE: SIZE}
-    with patch("tests.access.authorizers._Blob.true_size", side_effect=Unobtainable("no source has it")):
+async def test_consent_is_recorded_although_the_first_download_has_failed(authorizers: Authorizers) -> None:
+    node, authorizers.registry.sizes = authorizers.node(), {ALICE: SIZE}
+    with patch.object(Finder, "find", side_effect=Unobtainable("no source has it")):
         assert not await node.admits(LAYER, ALICE)
     assert await node.admits(LAYER, ALICE)
     authorizers.begin_outage()
     assert await node.admits(LAYER, ALICE)
 
 
-async def test_consent_from_memory_is_not_recorded_again_until_a_record_changes(authorizers: Authorizers) -> None:
-    node = await authorizers.node()
-    authorizers.registry.sizes = {ALICE: SIZE}
-    key = ContentKey.of_digest(LAYER)
-    for _ in range(2):
-        assert await node.admits(LAYER, ALICE)
-    recorded = node.records.get(key)
-    with patch.object(node.records, "put") as put:
-        assert await node.admits(LAYER, ALICE)
-    put.assert_not_called()
-    node.records.put(key, AccessRecord(is_private=True))
+async def test_request_with_a_fresh_verdict_writes_nothing(authorizers: Authorizers) -> None:
+    node, authorizers.registry.sizes = authorizers.node(), {ALICE: SIZE}
+    assert await node.pulls(ALICE)
+    written = files_in(node.cache.layout.facts)
+    authorizers.now += TTL_SECONDS / 2
     assert await node.admits(LAYER, ALICE)
-    assert node.records.get(key) == recorded
+    assert files_in(node.cache.layout.facts) == written
 
 
 async def test_refused_grant_is_not_reported_to_other_nodes(authorizers: Authorizers) -> None:
-    first, second, authorizers.registry.sizes = await authorizers.node(), await authorizers.node(), {ALICE: SIZE}
+    first, second, authorizers.registry.sizes = authorizers.node(), authorizers.node(), {ALICE: SIZE}
     assert await first.admits(LAYER, ALICE)
     authorizers.registry.sizes = {}
     assert not await first.admits(MANIFEST, ALICE)
@@ -175,18 +229,18 @@ async def test_refused_grant_is_not_reported_to_other_nodes(authorizers: Authori
 
 
 async def test_404_closes_only_what_was_requested(authorizers: Authorizers) -> None:
-    node, authorizers.registry.sizes = await authorizers.node(), {ALICE: SIZE}
+    node, authorizers.registry.sizes = authorizers.node(), {ALICE: SIZE}
     assert [await node.admits(one, ALICE) for one in (MANIFEST, LAYER)] == [True, True]
     authorizers.now += TTL_SECONDS
     authorizers.registry.failure = ContentUnknown("404")
     assert not await node.admits(MANIFEST, ALICE)
-    node.restart()
+    await node.restart()
     authorizers.begin_outage()
     assert [await node.admits(one, ALICE) for one in (MANIFEST, LAYER)] == [False, True]
 
 
 async def test_credential_of_a_node_counts_only_on_that_node(authorizers: Authorizers) -> None:
-    first, second = await authorizers.node(), await authorizers.node()
+    first, second = authorizers.node(), authorizers.node()
     first.credential = Identity("Basic node", is_node=True)
     authorizers.registry.sizes = {first.credential: SIZE}
     for _ in ("normally", "in an outage"):
@@ -195,11 +249,11 @@ async def test_credential_of_a_node_counts_only_on_that_node(authorizers: Author
 
 
 async def test_access_of_a_node_outlasts_its_passwords_and_reaches_no_other_node(authorizers: Authorizers) -> None:
-    first, second = await authorizers.node(), await authorizers.node()
+    first, second = authorizers.node(), authorizers.node()
     first.credential, second.credential = _of_node("monday"), _of_node("other team")
     authorizers.registry.sizes = {first.credential: SIZE}
     assert await first.admits(LAYER)
-    first.restart()
+    await first.restart()
     first.credential = _of_node("tuesday")
     authorizers.begin_outage()
     assert [await first.admits(LAYER), await second.admits(LAYER)] == [True, False]
@@ -208,7 +262,7 @@ async def test_access_of_a_node_outlasts_its_passwords_and_reaches_no_other_node
 
 
 async def test_node_without_its_entry_loses_its_access(authorizers: Authorizers) -> None:
-    node = await authorizers.node()
+    node = authorizers.node()
     node.credential = _of_node("monday")
     authorizers.registry.sizes = {node.credential: SIZE}
     assert await node.admits(LAYER)
@@ -218,7 +272,7 @@ async def test_node_without_its_entry_loses_its_access(authorizers: Authorizers)
 
 
 async def test_new_password_does_not_end_the_denial_of_a_node(authorizers: Authorizers) -> None:
-    node = await authorizers.node()
+    node = authorizers.node()
     node.credential = _of_node("monday")
     authorizers.registry.sizes = {node.credential: SIZE}
     assert await node.admits(LAYER)
@@ -229,75 +283,57 @@ async def test_new_password_does_not_end_the_denial_of_a_node(authorizers: Autho
     assert not await node.admits(LAYER)
 
 
-async def test_credential_in_use_is_not_pushed_out_by_tokens(authorizers: Authorizers) -> None:
-    node, tokens = await authorizers.node(), [Identity(f"Bearer {number}") for number in range(GRANTS_MAX + 6)]
-    authorizers.registry.sizes = dict.fromkeys((ALICE, BOB, *tokens), SIZE)
-    with patch("app.resolver.fingerprints.ITERATIONS", 1):
-        assert await node.admits(LAYER, BOB)
-        for token in tokens:
-            assert [await node.admits(LAYER, one) for one in (ALICE, token)] == [True, True]
-        node.restart()
-        authorizers.begin_outage()
-        assert [await node.admits(LAYER, one) for one in (ALICE, BOB)] == [True, False]
+async def test_tokens_push_out_only_each_other(authorizers: Authorizers) -> None:
+    node, secret = authorizers.node(), Identity(basic("team"))
+    tokens = [Identity(f"Bearer {number}") for number in range(PRINCIPALS_MAX + 1)]
+    authorizers.accept(secret, *tokens)
+    for identity in (secret, *tokens):
+        assert await node.admits(LAYER, identity)
+    await node.restart()
+    authorizers.begin_outage()
+    assert [await node.admits(LAYER, one) for one in (secret, tokens[0], tokens[-1])] == [True, False, True]
 
 
 async def test_passwords_of_a_cloud_push_out_only_each_other(authorizers: Authorizers) -> None:
-    node, secret = await authorizers.node(), Identity(basic("team"))
-    of_cloud = [Identity(basic("AWS", str(number))) for number in range(GRANTS_MAX + 1)]
-    authorizers.registry.sizes = dict.fromkeys((secret, *of_cloud), SIZE)
-    with patch("app.resolver.fingerprints.ITERATIONS", 1):
-        for identity in (secret, *of_cloud):
-            assert await node.admits(LAYER, identity)
-            node.restart()
-        authorizers.begin_outage()
-        assert [await node.admits(LAYER, one) for one in (secret, of_cloud[0], of_cloud[-1])] == [True, False, True]
+    node, secret = authorizers.node(), Identity(basic("team"))
+    in_use, *of_cloud = [Identity(basic("AWS", str(number))) for number in range(PASSWORDS_MAX + 2)]
+    authorizers.accept(secret, in_use, *of_cloud)
+    assert await node.pulls(secret)
+    for identity in of_cloud:
+        authorizers.now += 3600
+        assert [await node.pulls(one) for one in (in_use, identity)] == [True, True]
+    await node.restart()
+    authorizers.begin_outage()
+    assert [await node.pulls(one) for one in (secret, in_use, of_cloud[0], of_cloud[-1])] == [True, True, False, True]
 
 
 async def test_tokens_do_not_push_out_the_password_of_the_nodes(authorizers: Authorizers) -> None:
-    replica, other = await authorizers.node(), await authorizers.node()
-    tokens = [Identity(f"Bearer {number}") for number in range(GRANTS_MAX + 6)]
-    replica.credential = other.credential = _of_node("shared")
-    authorizers.registry.sizes = dict.fromkeys((replica.credential, *tokens), SIZE)
-    with patch("app.resolver.fingerprints.ITERATIONS", 1):
-        assert await replica.admits(LAYER)
-        authorizers.now += TTL_SECONDS
-        for token in tokens:
-            assert await replica.admits(LAYER, token)
-        authorizers.registry.sizes[BOB] = SIZE
-        assert await other.admits(LAYER, BOB)
-        await replica.copy_grants(LAYER)
-        authorizers.begin_outage()
-        assert await other.admits(LAYER)
+    first, other = (authorizers.node(credential=_of_node("shared")) for _ in range(2))
+    tokens = [Identity(f"Bearer {number}") for number in range(PRINCIPALS_MAX + 1)]
+    authorizers.accept(_of_node("shared"), *tokens)
+    assert await first.pulls()
+    for token in tokens:
+        assert await first.pulls(token)
+    authorizers.begin_outage()
+    assert await other.pulls()
 
 
-async def test_marks_of_pods_push_out_no_grant_and_not_the_anonymous_mark(authorizers: Authorizers) -> None:
-    cluster_records, asked, key = (
-        (await authorizers.node()).cluster_records,
-        subject(LAYER),
-        ContentKey.of_digest(LAYER),
-    )
-    version, of_pod = (
-        ContentVersion(key, None),
-        replace(asked, location=replace(asked.location, requester=Requester.POD)),
-    )
-    tokens = [Identity(f"Bearer {number}") for number in range(GRANTS_MAX + 1)]
-    with patch("app.resolver.fingerprints.ITERATIONS", 1):
-        await cluster_records.record_grant(asked, ALICE, version, ResponseDate.now())
-        for identity in (ANONYMOUS, *tokens[:-2]):
-            await cluster_records.record_grant(of_pod, identity, version, ResponseDate.now())
-        assert await cluster_records.verdict(asked, ALICE, await cluster_records.consult(asked, key)) == Allowed()
-        for identity in tokens[-2:]:
-            await cluster_records.record_grant(of_pod, identity, version, ResponseDate.now())
-        known = await cluster_records.consult(of_pod, key)
-        verdicts = [await cluster_records.verdict(of_pod, one, known) for one in (ANONYMOUS, *tokens[:2])]
-        assert verdicts == [Allowed(), Denied.UNKNOWN, Allowed()]
+async def test_tokens_of_pods_push_out_no_password_and_no_anonymous_pod(authorizers: Authorizers) -> None:
+    node, secret = authorizers.node(), Identity(basic("team"))
+    local = subject(LAYER)
+    of_pod = replace(local, location=replace(local.location, requester=Requester.POD))
+    version = ContentVersion(ContentKey.of_digest(LAYER), None)
+    tokens = [Identity(f"Bearer {number}") for number in range(PRINCIPALS_MAX + 1)]
+    asked = [(local, secret), *((of_pod, one) for one in (ANONYMOUS, *tokens))]
+    for date, (request, identity) in enumerate(asked, 1):
+        await node.facts.record_allowed(request, identity, version, date)
+    may_read = [await node.authorizer.fallbacks.may_read(*one, version) for one in (*asked[:3], asked[-1])]
+    assert may_read == [True, True, False, True]
 
 
 @pytest.mark.parametrize("is_accepted", [True, False])
-async def test_password_does_not_wait_for_the_fingerprints_of_pods(
-    authorizers: Authorizers, *, is_accepted: bool
-) -> None:
-    names, local = PrincipalNames(authorizers.fingerprints), subject(LAYER)
+async def test_password_does_not_wait_for_the_fingerprints_of_pods(*, is_accepted: bool) -> None:
+    names, local = PrincipalNames(Fingerprints()), subject(LAYER)
     of_pod = replace(local, location=replace(local.location, requester=Requester.POD))
     with patch("app.resolver.fingerprints.ITERATIONS", 1):
         tokens = (Identity(f"Bearer {number}") for number in range(200))
@@ -315,8 +351,8 @@ def _of_node(password: str) -> Identity:
 
 async def test_strict_node_believes_no_other_and_serves_public_content_for_an_hour(authorizers: Authorizers) -> None:
     other, strict, authorizers.registry.sizes = (
-        await authorizers.node(),
-        await authorizers.node(Mode.UPSTREAM),
+        authorizers.node(),
+        authorizers.node(Mode.UPSTREAM),
         {ANONYMOUS: SIZE},
     )
     assert [await other.admits(MANIFEST), await strict.admits(LAYER)] == [True, True]
@@ -329,7 +365,7 @@ async def test_strict_node_believes_no_other_and_serves_public_content_for_an_ho
 
 @pytest.mark.parametrize("is_kept", [True, False])
 async def test_404_is_repeated_unless_the_scope_is_kept(authorizers: Authorizers, is_kept: bool) -> None:
-    node = await authorizers.node()
+    node = authorizers.node()
     authorizers.replicas = [node] if is_kept else None
     authorizers.registry.failure = ContentUnknown("404")
     assert not await node.admits(LAYER)
@@ -337,12 +373,22 @@ async def test_404_is_repeated_unless_the_scope_is_kept(authorizers: Authorizers
     assert await node.admits(LAYER) is is_kept
 
 
-async def test_public_file_lapses_while_another_node_denies_it(authorizers: Authorizers) -> None:
-    replica = await authorizers.node()
-    file, key = replace(subject(LAYER), digest_version=None), ContentKey.of_digest(LAYER)
-    dry_run = DryRun(
-        replica.cluster_records, replica.kept, {record_id(key): AccessRecord(grants={PUBLIC: None})}, is_online=True
-    )
-    assert await dry_run.verdict(file, ANONYMOUS, await dry_run.consult(file, key)) == Allowed()
-    with patch.object(replica.kept, "anonymous_denied_on", return_value=["other"]):
-        assert [decide() for decide in dry_run.decisions] == [Denied.ANONYMOUS]
+async def test_copy_needs_a_proof_that_its_repository_contains_it(authorizers: Authorizers) -> None:
+    source, node, authorizers.registry.sizes = authorizers.node(), authorizers.node(), {ALICE: SIZE}
+    assert not await node.may_copy(LAYER)
+    assert await source.pulls(ALICE)
+    assert [await node.may_copy(LAYER), await node.may_copy(LAYER, repository="other/app")] == [True, False]
+    await source.stop()
+    await node.restart()
+    authorizers.begin_outage()
+    assert await node.may_copy(LAYER)
+    assert [await node.admits(LAYER, one) for one in (ANONYMOUS, ALICE)] == [False, False]
+
+
+async def test_copy_of_public_content_stays_public_without_its_source(authorizers: Authorizers) -> None:
+    source, node, authorizers.registry.sizes = authorizers.node(), authorizers.node(), {ANONYMOUS: SIZE}
+    assert await source.pulls()
+    assert await node.may_copy(LAYER)
+    await source.stop()
+    authorizers.begin_outage()
+    assert await node.admits(LAYER)

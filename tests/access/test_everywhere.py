@@ -4,13 +4,8 @@ from pathlib import Path
 
 import pytest
 
-from app.access.formats import AccessRecord
-from app.access.records.local import LocalRecords
 from app.access.rules.decision import ANONYMOUS, Identity
-from app.content.digest import Digest
-from app.content.key import ContentKey
-from app.content.names import Name
-from tests.access.authorizers import ALICE, BOB, LAYER, MANIFEST, SIZE, Authorizers, Listed
+from tests.access.authorizers import ALICE, BOB, LAYER, MANIFEST, SIZE, Authorizers
 from tests.access.world import basic
 from tests.releases.upstream import ALL_PARTS, OUTAGE, Repository
 from tests.support.nodes import PATIENT, end_node, running_nodes, wait_until_agreed
@@ -19,14 +14,13 @@ from tests.support.origin import Origin
 
 @pytest.mark.parametrize("restarts", [False, True], ids=["running", "restarted"])
 async def test_the_nodes_that_know_the_secret_and_the_layer_are_found(authorizers: Authorizers, restarts: bool) -> None:
-    asked, with_secret, with_layer, new = [await authorizers.node() for _ in range(4)]
+    asked, with_secret, with_layer, new = [authorizers.node() for _ in range(4)]
     authorizers.asked_max, authorizers.registry.sizes = 1, {ALICE: SIZE, BOB: SIZE}
     assert await asked.admits(LAYER, BOB, repository="other/app")
     assert await with_secret.admits(MANIFEST, ALICE)
     assert await with_layer.admits(LAYER, BOB)
     for node in (with_secret, with_layer) if restarts else ():
-        node.restart()
-        await node.records.advertise_stored()
+        await node.restart()
     authorizers.begin_outage()
     assert not await new.admits(LAYER, ALICE, repository="other/app")
     assert [await new.admits(LAYER, one) for one in (ALICE, Identity("Basic unused"), ANONYMOUS)] == [
@@ -40,19 +34,20 @@ async def test_the_nodes_that_know_the_secret_and_the_layer_are_found(authorizer
 async def test_access_outlasts_the_nodes_that_are_replaced_within_an_outage(
     authorizers: Authorizers, client: Identity
 ) -> None:
-    unaware, old = await authorizers.node(), await authorizers.node()
+    old = authorizers.node()
     authorizers.registry.sizes = {client: SIZE}
     assert await old.admits(LAYER, client)
     authorizers.begin_outage()
     for _ in range(3):
-        new = await authorizers.node()
+        new = authorizers.node()
         assert await new.admits(LAYER, client)
-        authorizers.nodes, old = [unaware, new], new
+        await old.stop()
+        old = new
 
 
 async def test_node_takes_over_only_the_secret_that_it_has_served(authorizers: Authorizers) -> None:
     """Otherwise a denial on the first node would not end the access of a secret that was used only there."""
-    first, second = await authorizers.node(), await authorizers.node()
+    first, second = authorizers.node(), authorizers.node()
     authorizers.registry.sizes = {ALICE: SIZE, BOB: SIZE}
     assert [await first.admits(LAYER, one) for one in (ALICE, BOB)] == [True, True]
     authorizers.begin_outage()
@@ -61,18 +56,6 @@ async def test_node_takes_over_only_the_secret_that_it_has_served(authorizers: A
     assert not await first.admits(LAYER, BOB)
     authorizers.begin_outage()
     assert not await second.admits(LAYER, BOB)
-
-
-async def test_only_the_stored_records_of_images_are_advertised(authorizers: Authorizers) -> None:
-    node = await authorizers.node()
-    records = LocalRecords(node.cache, dict, Listed(), listener=node, limit=10)
-    granted = AccessRecord(grants={"a" * 32: None})
-    records.put(Name.of_file_scope("https://files.test/a"), granted)
-    records.put(ContentKey.of_digest(Digest.of(b"layer")), AccessRecord(grants={"a" * 32: SIZE}))
-    assert not node.advertised
-    for number in range(100):
-        records.put(Name.of_scope(f"reg.test/{number}"), granted)
-    assert 0 < len(node.advertised) <= 2 * 11
 
 
 @pytest.mark.system

@@ -36,7 +36,7 @@ def expire(monkeypatch: pytest.MonkeyPatch) -> Callable[[], None]:
     """Moves the clock of the access checks to the expiry, while all cached results stay fresh."""
 
     def move() -> None:
-        for module in ("fallbacks", "lookups", "upstream_checks"):
+        for module in ("fallbacks", "lookups", "authorizer"):
             monkeypatch.setattr(f"app.access.checks.{module}.time", SimpleNamespace(time=lambda: END))
 
     assert time.time() < END

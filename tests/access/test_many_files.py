@@ -8,7 +8,9 @@ import pytest
 from app.access.records.check_cache import Authorized, CheckCache
 from app.cache.document_table import NameTable
 from app.content.digest import Digest
+from app.content.location import FileAtUrl
 from app.content.names import Name, Resolution
+from app.content.requester import Requester
 from app.content.validator import Validator
 from app.hub.formats import RESPONSE_TYPE
 from tests.access.authorizers import ALICE, LAYER, subject
@@ -48,6 +50,6 @@ def test_answer_in_memory_stays() -> None:
     granted = Authorized(None, 1)
     memory.put(subject(LAYER), ALICE, granted, requested_at=0)
     for url in URLS:
-        file = replace(subject(Digest.of(url.encode())), scope=Name.of_file_scope(url))
+        file = replace(subject(LAYER), location=FileAtUrl(url, requester=Requester.NODE), scope=Name.of_scope(url))
         memory.put(file, ALICE, granted, requested_at=0)
     assert memory.get(subject(LAYER), ALICE) == granted

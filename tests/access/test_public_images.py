@@ -2,7 +2,6 @@
 
 import pytest
 
-from app.access.background.public_images import PublicImages
 from app.access.rules.decision import ANONYMOUS
 from app.cache.layout import Meta
 from app.cache.small_content import store
@@ -36,60 +35,70 @@ from tests.access.authorizers import (
 PULLED, IMPORTED = held_image(MANIFEST, LAYER), held_image(MANIFEST, LAYER, is_imported=True)
 
 
-def checker(node: GatedNode) -> PublicImages:
-    return PublicImages(node.records, lambda: {SCOPE: node.images}, node.learn, node.skipped.confirm_public)
-
-
 async def admitted(node: GatedNode) -> list[bool]:
     return [await node.admits(MANIFEST), await node.admits(LAYER)]
 
 
 async def test_pulled_image_is_refused_in_an_outage(authorizers: Authorizers) -> None:
-    replica, other = await authorizers.node(), await authorizers.node()
-    replica.images = [PULLED]
+    replica, other = authorizers.node(), authorizers.node()
+    replica.hold(PULLED)
     authorizers.begin_outage()
-    await checker(replica).check()
+    await replica.public_images.check()
     assert [await admitted(replica), await admitted(other)] == [[False, False]] * 2
     assert not await other.admits(LAYER, ALICE)
 
 
 async def test_copy_of_a_pulled_manifest_stays_refused_without_the_image(authorizers: Authorizers) -> None:
     """To resolve an old tag, a node fetches the manifest from another one before the gate decides."""
-    replica, other = await authorizers.node(), await authorizers.node()
-    replica.images = [PULLED]
-    meta = Meta(ContentKey.of_digest(MANIFEST), 8, 4096, MANIFEST, kind="manifest", source=HOST)
+    replica, other = authorizers.node(), authorizers.node()
+    replica.hold(PULLED)
+    meta = Meta(ContentKey.of_digest(MANIFEST), 8, other.cache.chunk_size, MANIFEST, kind="manifest", source=HOST)
     store(other.cache, meta, b"manifest")
     authorizers.begin_outage()
     assert not await other.admits(MANIFEST)
-    replica.images = []
-    other.restart()
+    replica.hold()
+    await other.restart()
     assert not await other.admits(MANIFEST)
 
 
+async def test_import_is_not_shared_by_default(authorizers: Authorizers) -> None:
+    importer, other = authorizers.node(), authorizers.node()
+    importer.hold(IMPORTED)
+    authorizers.begin_outage()
+    assert await admitted(other) == [False, False]
+    assert [await other.may_copy(LAYER), await other.may_copy(LAYER, takes_imports=True)] == [False, True]
+
+
+async def test_import_is_shared_if_it_is_kept(authorizers: Authorizers) -> None:
+    authorizers.replica().hold(IMPORTED)
+    assert await authorizers.in_outage(ANONYMOUS) == [True]
+
+
 async def test_imported_image_opens_no_other_image_of_its_repository(authorizers: Authorizers) -> None:
-    node, imported = await authorizers.node(), Digest.of(b"imported")
-    node.images = [PULLED, held_image(imported, is_imported=True)]
+    node, imported = authorizers.node(shares_imports=True), Digest.of(b"imported")
+    node.hold(PULLED, held_image(imported, is_imported=True))
     authorizers.begin_outage()
     assert (await node.admits(imported), await admitted(node)) == (True, [False, False])
 
 
 async def test_imported_image_needs_an_outage_and_its_own_name(authorizers: Authorizers) -> None:
-    node = await authorizers.node()
-    node.images, authorizers.registry.failure = [IMPORTED], UpstreamUnavailable("429")
+    node = authorizers.node(shares_imports=True)
+    node.hold(IMPORTED)
+    authorizers.registry.failure = UpstreamUnavailable("429")
     assert not await node.admits(LAYER)
     authorizers.begin_outage()
     assert [await node.admits(LAYER), await node.admits(LAYER, host="other.test")] == [True, False]
 
 
 async def test_imported_image_stays_open_when_only_nodes_that_pulled_it_are_left(authorizers: Authorizers) -> None:
-    importer, second, third = await authorizers.node(), await authorizers.node(), await authorizers.node()
-    importer.images = [IMPORTED]
+    importer, second, third = (authorizers.node(shares_imports=True) for _ in range(3))
+    importer.hold(IMPORTED)
     authorizers.begin_outage()
     assert await second.admits(MANIFEST)  # Its containerd has the layer from another image.
-    second.images = [held_image(MANIFEST, skipped=[LAYER])]
-    await checker(second).check()
-    second.restart()
-    authorizers.nodes.remove(importer)
+    second.hold(held_image(MANIFEST, skipped=[LAYER]))
+    await second.public_images.check()
+    await second.restart()
+    await importer.stop()
     assert await admitted(third) == [True, True]
 
 
@@ -97,21 +106,21 @@ async def test_imported_image_stays_open_when_only_nodes_that_pulled_it_are_left
 async def test_cluster_asks_once_in_advance_whether_a_pulled_image_is_public(
     authorizers: Authorizers, is_public: bool
 ) -> None:
-    first, second, other = await authorizers.node(), await authorizers.node(), await authorizers.node()
+    first, second, other = authorizers.node(), authorizers.node(), authorizers.node()
     authorizers.registry.sizes = {ANONYMOUS if is_public else ALICE: SIZE}
     for node in (first, second, first, second):
-        node.images = [PULLED]
-        await checker(node).check()
-        node.restart()
+        node.hold(PULLED)
+        await node.public_images.check()
+        await node.restart()
     assert authorizers.registry.asked == [ANONYMOUS]
     authorizers.begin_outage()
     assert await admitted(other) == [is_public] * 2
 
 
 async def test_registry_without_an_answer_is_asked_once_in_each_check(authorizers: Authorizers) -> None:
-    node = await authorizers.node()
-    node.images = [held_image(Digest.of(b"imported"), is_imported=True), PULLED, held_image(Digest.of(b"another"))]
-    images = checker(node)
+    node = authorizers.node()
+    node.hold(held_image(Digest.of(b"imported"), is_imported=True), PULLED, held_image(Digest.of(b"another")))
+    images = node.public_images
     authorizers.begin_outage()
     await images.check()
     assert len(authorizers.registry.asked) == 1

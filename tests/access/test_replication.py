@@ -1,39 +1,30 @@
-"""The holders of a kept repository hold its access too. Gates with real records, in virtual time."""
+"""Holders have the facts about what they keep, and a denial reaches every node that knows its grant."""
 
 import asyncio
-from collections.abc import Awaitable, Callable
-from dataclasses import dataclass, field
-from pathlib import Path
-from typing import Any
-from unittest.mock import Mock, patch
 
 import pytest
 
 from app.access.background.readiness import ClientGroup, Servable, Unservable
-from app.access.formats import principal_in
-from app.access.records.replication import REPLICAS_ASKED_MAX
+from app.access.records.principals import principal_in
+from app.access.records.replication import REPLICAS_ASKED_MAX, RETRY_SECONDS
+from app.access.records.store import now_ms
 from app.access.rules.decision import ANONYMOUS, Identity
-from app.access.rules.policy import Mode
-from app.cache.chunk_cache import ChunkCache
-from app.concurrency.tasks import Tasks
+from app.access.rules.facts import PASSWORDS_MAX, PUBLIC
 from app.content.digest import Digest
 from app.errors import ContentUnknown, SourceLied, UpstreamDown, UpstreamUnavailable
-from app.response_date import ResponseDate
 from tests.access.authorizers import (
     ALICE,
     BOB,
     INTERVAL_SECONDS,
     LAYER,
     MANIFEST,
+    OTHER_MANIFEST,
     SCOPE,
     SIZE,
-    TTL_SECONDS,
     Authorizers,
     GatedNode,
-    _Blob,
     subject,
 )
-from tests.support.virtual_time import VirtualLoop
 from tests.upstream.registry import basic
 
 MONDAY, TUESDAY = (Identity(f"Basic {day}", is_node=True) for day in ("monday", "tuesday"))
@@ -42,262 +33,226 @@ PULL_SECRET = Identity(basic("team"))
 OLD_LAYER = Digest.of(b"layer of an earlier version")
 
 
-class PlainFingerprints:
-    async def of(self, secret: str, _host: str, **_: object) -> str:
-        return secret
+@pytest.fixture
+def cluster(authorizers: Authorizers) -> Authorizers:
+    authorizers.accept(ALICE, BOB, TOKEN, MONDAY)
+    return authorizers
 
 
-@dataclass
-class Cluster(Authorizers):
-    """Its nodes exchange their lists by themselves."""
-
-    loops: dict[GatedNode, asyncio.Task[None]] = field(default_factory=dict)
-
-    def clock(self) -> float:
-        return self.now + asyncio.get_running_loop().time()
-
-    async def node(self, mode: Mode = Mode.AUTO, credential: Identity | None = None) -> GatedNode:
-        self.started += 1
-        cache = ChunkCache(self.folder / str(self.started), quota=1 << 20, chunk_size=4096, threads=self.threads)
-        node = GatedNode(self, cache, mode)
-        node.credential = credential
-        self.start(node)
-        return node
-
-    async def replica(self, credential: Identity | None = None) -> GatedNode:
-        node = await self.node(credential=credential)
-        self.replicas = [*(self.replicas or ()), node]
-        return node
-
-    def start(self, node: GatedNode) -> None:
-        node.restart()
-        self.nodes.append(node)
-        self.loops[node] = self.tasks.create_task(node.replicas.run(), name="lists")
-
-    def remove(self, *nodes: GatedNode) -> None:
-        for node in nodes:
-            self.loops.pop(node).cancel()
-            self.nodes.remove(node)
-            self.replicas = self.replicas and [one for one in self.replicas if one is not node]
-
-    def accept(self, *identities: Identity) -> None:
-        """Upstream accepts only these from now on, and all remembered consent has expired."""
-        self.now += TTL_SECONDS
-        self.registry.sizes = dict.fromkeys(identities, SIZE)
-        self.registry.failure = None
-
-    async def visit(self, client: Identity, digest: Digest = LAYER) -> bool:
-        """Send a request to a new node, which is deleted a moment later."""
-        node = await self.node()
-        is_admitted = await node.admits(digest, client)
-        await asyncio.sleep(0.1)
-        self.remove(node)
-        return is_admitted
-
-    async def in_outage(self, *clients: Identity) -> list[bool]:
-        self.begin_outage()
-        return [await self.visit(one) for one in clients]
+def known_to(node: GatedNode) -> set[str]:
+    """The credentials on which a node has verdicts."""
+    return {one.principal for one in node.store.of(SCOPE).all_verdicts()} - {PUBLIC}
 
 
-def in_cluster(test: Callable[..., Awaitable[None]]) -> Callable[[Path], None]:
-    async def play(folder: Path) -> None:
-        async with Tasks() as tasks:
-            fingerprints: Any = PlainFingerprints()
-            cluster = Cluster(folder, Mock(), Mock(), tasks, fingerprints=fingerprints)
-            cluster.accept(ALICE, BOB, TOKEN, MONDAY)
-            with patch("time.time", cluster.clock):
-                await test(cluster)
-
-    def run(tmp_path: Path) -> None:
-        with asyncio.Runner(loop_factory=VirtualLoop) as runner:
-            runner.run(play(tmp_path))
-
-    return run
-
-
-async def pulls(node: GatedNode, client: Identity = ANONYMOUS) -> bool:
-    return all([await node.admits(one, client) for one in (MANIFEST, LAYER)])
+def principals(*identities: Identity) -> set[str]:
+    return {principal_in(SCOPE, one.secret) for one in identities}
 
 
 # Grants
 
 
-@in_cluster
-async def test_grant_outlasts_its_node_and_covers_what_is_kept_of_the_repository(cluster: Cluster) -> None:
-    await cluster.replica()
-    assert await cluster.visit(ALICE, OLD_LAYER)
+async def test_grant_outlasts_its_node_and_covers_what_is_kept_of_the_repository(cluster: Authorizers) -> None:
+    cluster.replica()
+    assert await cluster.visit(ALICE, OTHER_MANIFEST)
     assert await cluster.in_outage(ALICE, BOB, ANONYMOUS) == [True, False, False]
     assert not await cluster.visit(ALICE, Digest.of(b"layer of another repository"))
 
 
-@in_cluster
-async def test_list_passes_to_the_next_replica_before_it_is_ready(cluster: Cluster) -> None:
-    first = await cluster.replica()
+async def test_facts_pass_to_the_next_replica_before_it_is_ready(cluster: Authorizers) -> None:
+    first = cluster.replica()
     assert [await cluster.visit(one) for one in (ALICE, BOB)] == [True, True]
-    witness = await cluster.node()
-    assert await witness.admits(LAYER, BOB)
+    witness = cluster.node()
+    assert await witness.pulls(BOB)
     cluster.accept(ALICE)
     assert not await cluster.visit(BOB)
-    second = await cluster.node()
+    second = cluster.node()
     assert await second.check() == Servable(ClientGroup.ACCEPTED)
     cluster.replicas = [second]
-    cluster.remove(first)
+    await first.stop()
     assert await cluster.in_outage(ALICE, BOB) == [True, False]
 
 
-@in_cluster
-async def test_further_replicas_get_the_list_within_one_interval(cluster: Cluster) -> None:
-    *first, last = [await cluster.replica(MONDAY) for _ in range(REPLICAS_ASKED_MAX + 1)]
-    assert await pulls(last)
+async def test_further_replicas_get_the_facts_within_one_interval(cluster: Authorizers) -> None:
+    *first, last = [cluster.replica(MONDAY) for _ in range(REPLICAS_ASKED_MAX + 1)]
+    assert await last.pulls()
     await asyncio.sleep(10 * INTERVAL_SECONDS)
     assert await cluster.visit(ALICE)
     await asyncio.sleep(INTERVAL_SECONDS + 1)
-    cluster.remove(*first)
+    for node in first:
+        await node.stop()
     assert await cluster.in_outage(ALICE) == [True]
 
 
-@in_cluster
-async def test_answers_from_before_the_listing_reach_the_replicas(cluster: Cluster) -> None:
+async def test_answers_from_before_the_listing_reach_the_replicas(cluster: Authorizers) -> None:
     cluster.registry.challenge = 'Basic realm="it"'
-    refusing, granting = await cluster.node(), await cluster.node()
-    assert [await granting.admits(LAYER, one) for one in (ALICE, BOB)] == [True, True]
+    refusing, granting = cluster.node(), cluster.node()
+    assert [await granting.pulls(one) for one in (ALICE, BOB)] == [True, True]
     cluster.accept(ALICE)
-    assert not await refusing.admits(LAYER, BOB)
-    await cluster.replica()
+    assert not await refusing.pulls(BOB)
+    cluster.replica()
     await asyncio.sleep(10)
-    cluster.remove(granting, refusing)
+    for node in (granting, refusing):
+        await node.stop()
     assert await cluster.in_outage(ALICE, BOB) == [True, False]
 
 
-@in_cluster
-async def test_credential_that_was_not_needed_opens_nothing(cluster: Cluster) -> None:
-    await cluster.replica()
-    ask = _Blob.ask
-
-    async def limited(blob: _Blob, identity: Identity) -> object:
-        if identity == ANONYMOUS:
-            raise UpstreamUnavailable("429")
-        return await ask(blob, identity)
-
-    with patch.object(_Blob, "ask", limited):
-        assert await cluster.visit(ALICE, OLD_LAYER)
+async def test_credential_that_was_not_needed_opens_nothing(cluster: Authorizers) -> None:
+    cluster.replica()
+    cluster.registry.anonymous_failure = UpstreamUnavailable("429")
+    assert await cluster.visit(ALICE, OLD_LAYER)
     assert await cluster.in_outage(ALICE) == [False]
 
 
 # Refusals
 
 
-@in_cluster
-async def test_denial_outlasts_its_node_and_outranks_all_older_grants(cluster: Cluster) -> None:
-    replica, witness, refusing = await cluster.replica(), await cluster.node(), await cluster.node()
-    assert [await one.admits(LAYER, ALICE) for one in (replica, witness)] == [True, True]
+async def test_denial_outlasts_its_node_and_outranks_all_older_grants(cluster: Authorizers) -> None:
+    replica, witness, refusing = cluster.replica(), cluster.node(), cluster.node()
+    assert [await one.pulls(ALICE) for one in (replica, witness)] == [True, True]
     cluster.accept()
     assert not await refusing.admits(MANIFEST, ALICE)
-    cluster.remove(refusing)  # At once.
-    cluster.remove(replica)
-    cluster.start(replica)
-    cluster.replicas = [replica]
+    await refusing.stop()  # At once.
+    await replica.stop()
+    replica.start()
     assert await cluster.in_outage(ALICE) == [False]
-    assert [await one.admits(LAYER, ALICE) for one in (replica, witness)] == [False, False]
+    assert [await one.pulls(ALICE) for one in (replica, witness)] == [False, False]
 
 
-@in_cluster
-async def test_later_acceptance_ends_a_denial_except_on_the_node_that_saw_it(cluster: Cluster) -> None:
-    await cluster.replica()
-    refusing = await cluster.node()
+async def test_later_acceptance_ends_a_denial_on_all_nodes(cluster: Authorizers) -> None:
+    cluster.replica()
+    refusing = cluster.node()
     assert await cluster.visit(ALICE)
     cluster.accept()
-    assert not await refusing.admits(LAYER, ALICE)
+    assert not await refusing.pulls(ALICE)
     cluster.accept(ALICE)
     assert await cluster.visit(ALICE)
     assert await cluster.in_outage(ALICE) == [True]
-    assert not await refusing.admits(LAYER, ALICE)
+    assert await refusing.pulls(ALICE)
 
 
-@in_cluster
-async def test_remembered_consent_does_not_end_a_later_denial(cluster: Cluster) -> None:
-    await cluster.replica()
-    granting = await cluster.node()
-    assert await granting.admits(LAYER, ALICE)
-    await asyncio.sleep(5)
+async def test_denial_ends_a_fresh_verdict_on_another_node(cluster: Authorizers) -> None:
+    granting = cluster.node()
+    assert [await granting.pulls(one) for one in (ALICE, BOB)] == [True, True]
     cluster.registry.sizes = {BOB: SIZE}
     assert not await cluster.visit(ALICE)
-    await asyncio.sleep(5)
-    assert [await granting.admits(LAYER, one) for one in (BOB, ALICE)] == [True, True]
-    await asyncio.sleep(5)
-    assert await cluster.in_outage(ALICE) == [False]
+    assert [await granting.admits(LAYER, one) for one in (BOB, ALICE)] == [True, False]
 
 
-@in_cluster
-async def test_holder_hears_of_a_denial_when_it_returns(cluster: Cluster) -> None:
-    replica, refusing = await cluster.replica(), await cluster.node()
-    assert await cluster.visit(ALICE)
-    cluster.remove(replica)
+@pytest.mark.parametrize("client", [ANONYMOUS, ALICE], ids=["made private", "revoked"])
+async def test_denial_reaches_all_nodes_that_know_the_grant_although_nothing_is_kept(
+    cluster: Authorizers, client: Identity
+) -> None:
+    *granting, bystander, refusing = [cluster.node() for _ in range(22)]
+    cluster.accept(client)
+    for node in granting:
+        assert await node.pulls(client)
     cluster.accept()
-    assert not await refusing.admits(LAYER, ALICE)
-    await asyncio.sleep(1000)
-    cluster.start(replica)
-    cluster.replicas = [replica]
+    assert not await refusing.pulls(client)
+    assert not bystander.store.of(SCOPE)
+    for node in list(cluster.nodes):
+        await node.stop()  # At once.
+    cluster.begin_outage()
+    for node in granting:
+        node.start()
+        assert not await node.pulls(client)
+        await node.stop()
+
+
+@pytest.mark.parametrize("client", [ANONYMOUS, ALICE], ids=["made private", "revoked"])
+async def test_denial_reaches_a_node_that_was_down_although_nothing_is_kept(
+    cluster: Authorizers, client: Identity
+) -> None:
+    granting, refusing = cluster.node(), cluster.node()
+    cluster.accept(client)
+    assert await granting.pulls(client)
+    await granting.stop()
+    cluster.accept()
+    assert not await refusing.pulls(client)
+    await refusing.restart()
+    cluster.begin_outage()
+    granting.start()
+    await asyncio.sleep(RETRY_SECONDS + 1)
+    cluster.sent.clear()
+    await asyncio.sleep(10 * RETRY_SECONDS)
+    assert not cluster.sent, "a denial that has arrived is not repeated"
+    await refusing.stop()
+    assert not await granting.pulls(client)
+
+
+async def test_old_denial_does_not_end_a_later_grant(cluster: Authorizers) -> None:
+    granting, refusing = cluster.node(), cluster.node()
+    cluster.accept()
+    assert not await refusing.pulls(ALICE)
+    cluster.accept(ALICE)
+    assert await granting.pulls(ALICE)
+    await asyncio.sleep(RETRY_SECONDS + 1)
+    cluster.sent.clear()
+    await asyncio.sleep(10 * RETRY_SECONDS)
+    assert not cluster.sent
+    assert await cluster.in_outage(ALICE) == [True]
+
+
+async def test_holder_hears_of_a_denial_when_it_returns(cluster: Authorizers) -> None:
+    replica, refusing = cluster.replica(), cluster.node()
+    assert await cluster.visit(ALICE)
+    await replica.stop()
+    cluster.accept()
+    assert not await refusing.pulls(ALICE)
+    await asyncio.sleep(2 * INTERVAL_SECONDS)
+    replica.start()
     await asyncio.sleep(2)
-    cluster.remove(refusing)
+    await refusing.stop()
     assert await cluster.in_outage(ALICE) == [False]
 
 
-@in_cluster
-async def test_only_replicas_store_the_grants_of_other_nodes(cluster: Cluster) -> None:
-    replica, other = await cluster.replica(), await cluster.node()
+async def test_only_replicas_store_the_grants_of_other_nodes(cluster: Authorizers) -> None:
+    replica, other = cluster.replica(), cluster.node()
     assert await cluster.visit(ALICE)
-    assert await other.admits(LAYER, BOB)
+    assert await other.pulls(BOB)
     await asyncio.sleep(5)
-    accepted = [one.records.lists.get(SCOPE).accepted() for one in (replica, other)]
-    alice, bob = (principal_in(SCOPE, one.secret) for one in (ALICE, BOB))
-    assert accepted == [{alice, bob}, {bob}]
+    assert [known_to(replica), known_to(other)] == [principals(ALICE, BOB), principals(BOB)]
 
 
-@in_cluster
-async def test_hash_of_a_mistyped_password_is_not_passed_on(cluster: Cluster) -> None:
-    replica = await cluster.replica()
-    node = await cluster.node()
-    with patch.object(cluster, "exchange", wraps=cluster.exchange) as exchange:
-        assert not await node.admits(LAYER, Identity("Basic alicw"))
-    assert [call.args[2].texts() for call in exchange.call_args_list] == [[]]
-    assert not replica.records.lists.get(SCOPE)
+async def test_hash_of_a_mistyped_password_is_not_passed_on(cluster: Authorizers) -> None:
+    replica = cluster.replica()
+    assert not await cluster.visit(Identity("Basic alicw"), LAYER)
+    assert {fact.principal for _, facts in cluster.sent for fact in facts} == {PUBLIC}
+    assert not known_to(replica)
 
 
-@in_cluster
-async def test_denial_for_an_unlisted_repository_is_not_queued_for_exchange(cluster: Cluster) -> None:
-    """Clients can name any number of repositories, and the queue is cleaned only while the keep list is complete."""
-    node = await cluster.node()
-    with patch.object(node.kept, "is_list_complete", return_value=False):
-        assert not await node.admits(LAYER, Identity("Basic mallory"))
-        assert not node.replicas._news
+async def test_denial_without_a_grant_in_an_unlisted_repository_is_sent_nowhere(cluster: Authorizers) -> None:
+    """Clients can name any number of repositories."""
+    cluster.replica()
+    assert not await cluster.node().pulls(Identity("Basic mallory"), repository="made/up")
+    await asyncio.sleep(10)
+    assert not cluster.sent
 
 
-@in_cluster
-async def test_removed_entry_loses_its_grants_and_keeps_its_denials(cluster: Cluster) -> None:
-    replica, witness = await cluster.replica(), await cluster.node()
-    assert [await cluster.visit(ALICE), await witness.admits(LAYER, BOB)] == [True, True]
+async def test_removed_entry_keeps_its_denials(cluster: Authorizers) -> None:
+    replica, witness = cluster.replica(), cluster.node()
+    assert await witness.pulls(BOB)
+    await asyncio.sleep(1)
+    await witness.stop()
     cluster.accept(ALICE)
     assert not await cluster.visit(BOB)
     cluster.replicas = None
     await asyncio.sleep(2)
-    cluster.replicas = [replica]
-    await asyncio.sleep(2)
-    assert await cluster.in_outage(ALICE, BOB) == [False, False]
+    await replica.restart()
+    cluster.begin_outage()
+    witness.start()
+    assert not await witness.pulls(BOB)
 
 
-@in_cluster
-async def test_page_is_a_denial_unless_holders_get_one_too(cluster: Cluster) -> None:
-    replica = await cluster.replica()
+async def test_page_is_a_denial_unless_holders_get_one_too(cluster: Authorizers) -> None:
+    replica = cluster.replica()
     assert await cluster.visit(ALICE)
     cluster.registry.failure = SourceLied("text/html")
     for replica.kept.is_page in (True, False, None):
         assert await cluster.visit(ALICE) is bool(replica.kept.is_page)
 
 
-@in_cluster
-async def test_page_is_no_denial_if_maintenance_ends_before_holders_check(cluster: Cluster) -> None:
-    replica = await cluster.replica()
+async def test_page_is_no_denial_if_maintenance_ends_before_holders_check(cluster: Authorizers) -> None:
+    replica = cluster.replica()
     assert await cluster.visit(ALICE)
     cluster.registry.failure = SourceLied("text/html")
 
@@ -309,51 +264,48 @@ async def test_page_is_no_denial_if_maintenance_ends_before_holders_check(cluste
     assert await cluster.visit(ALICE)
 
 
-@in_cluster
-async def test_page_for_the_replicas_password_is_an_outage_even_if_they_cannot_check(cluster: Cluster) -> None:
-    replica = await cluster.replica(MONDAY)
-    assert await pulls(replica)
+async def test_page_for_the_replicas_password_is_an_outage_even_if_they_cannot_check(cluster: Authorizers) -> None:
+    replica = cluster.replica(MONDAY)
+    assert await replica.pulls()
     assert await replica.check(is_online=True) == Servable(ClientGroup.NODES)
     cluster.accept(TUESDAY)
-    other = await cluster.node(credential=TUESDAY)
-    assert await pulls(other)
+    other = cluster.node(credential=TUESDAY)
+    assert await other.pulls()
     cluster.accept()
     cluster.registry.failure = SourceLied("text/html")
-    assert [await pulls(one) for one in (replica, await cluster.node(credential=MONDAY), other)] == [True, True, False]
+    assert [await one.pulls() for one in (replica, cluster.node(credential=MONDAY), other)] == [True, True, False]
 
 
 # The nodes' own credential
 
 
-@in_cluster
-async def test_replica_passes_its_access_on_to_a_new_password(cluster: Cluster) -> None:
-    replica = await cluster.replica(MONDAY)
-    assert await pulls(replica)
+async def test_replica_passes_its_access_on_to_a_new_password(cluster: Authorizers) -> None:
+    replica = cluster.replica(MONDAY)
+    assert await replica.pulls()
     assert await replica.check(is_online=True) == Servable(ClientGroup.NODES)
     cluster.begin_outage()
-    cluster.remove(replica)
+    await replica.stop()
     replica.credential = TUESDAY
-    cluster.start(replica)
-    cluster.replicas = [replica]
-    cluster.tasks.create_task(replica.login.follow_passwords(INTERVAL_SECONDS), name="passwords")
+    replica.start()
+    following = asyncio.create_task(replica.login.follow_passwords(INTERVAL_SECONDS))
     await asyncio.sleep(2)
-    others = [await cluster.node(credential=one) for one in (TUESDAY, Identity("Basic other", is_node=True), None)]
-    assert [await pulls(one) for one in others] == [True, False, False]
+    following.cancel()
+    others = [cluster.node(credential=one) for one in (TUESDAY, Identity("Basic other", is_node=True), None)]
+    assert [await one.pulls() for one in others] == [True, False, False]
 
 
-@in_cluster
-async def test_password_that_another_node_saw_refused_is_closed_until_upstream_answers(cluster: Cluster) -> None:
-    replica = await cluster.replica(MONDAY)
-    assert await pulls(replica)
+async def test_password_that_another_node_saw_refused_is_closed_until_upstream_answers(cluster: Authorizers) -> None:
+    replica = cluster.replica(MONDAY)
+    assert await replica.pulls()
     assert await replica.check(is_online=True) == Servable(ClientGroup.NODES)
     for failure in (None, ContentUnknown("404")):
         ready = await replica.check()
         assert not ready.has_lapsed
         await asyncio.sleep(5)
         cluster.registry.sizes = {}
-        worker = await cluster.node(credential=MONDAY)
-        assert not await pulls(worker)
-        cluster.remove(worker)
+        worker = cluster.node(credential=MONDAY)
+        assert not await worker.pulls()
+        await worker.stop()
         await asyncio.sleep(5)
         assert ready.has_lapsed
         assert isinstance(await replica.check(), Unservable)
@@ -363,22 +315,19 @@ async def test_password_that_another_node_saw_refused_is_closed_until_upstream_a
             ClientGroup.NODES
         )
         cluster.registry.failure = UpstreamDown("no connection")
-        assert await pulls(await cluster.node(credential=MONDAY))
+        assert await cluster.node(credential=MONDAY).pulls()
         cluster.registry.failure = None
 
 
-@pytest.mark.parametrize(("age_seconds", "is_refused"), [(0.5, False), (1.5, True)])
-def test_repeated_404_ends_only_an_earlier_denial(tmp_path: Path, age_seconds: float, is_refused: bool) -> None:
-    async def play(cluster: Cluster) -> None:
-        replica = await cluster.replica(MONDAY)
-        assert await pulls(replica)
-        cluster.accept()
-        assert not await pulls(replica)
-        await asyncio.sleep(1)
-        await replica.cluster_records.record_login(subject(MANIFEST), MONDAY, ResponseDate.ago(age_seconds))
-        assert isinstance(await replica.check(), Unservable) is is_refused
-
-    in_cluster(play)(tmp_path)
+@pytest.mark.parametrize(("age_ms", "is_refused"), [(500, False), (1500, True)])
+async def test_repeated_404_ends_only_an_earlier_denial(cluster: Authorizers, age_ms: int, is_refused: bool) -> None:
+    replica = cluster.replica(MONDAY)
+    assert await replica.pulls()
+    cluster.accept()
+    assert not await replica.pulls()
+    await asyncio.sleep(1)
+    await replica.facts.record_login(subject(MANIFEST), MONDAY, now_ms() - age_ms)
+    assert isinstance(await replica.check(), Unservable) is is_refused
 
 
 # Ready for whom
@@ -390,42 +339,35 @@ def test_repeated_404_ends_only_an_earlier_denial(tmp_path: Path, age_seconds: f
     [
         pytest.param(ANONYMOUS, "Basic", ClientGroup.EVERYBODY, id="public"),
         pytest.param(MONDAY, "Bearer", ClientGroup.NODES, id="the nodes' password"),
-        pytest.param(ALICE, "Basic", ClientGroup.ACCEPTED, id="a pod's password"),
+        pytest.param(PULL_SECRET, "Basic", ClientGroup.ACCEPTED, id="a pod's password"),
         pytest.param(PULL_SECRET, "Bearer", ClientGroup.ACCEPTED, id="a pod's password for a token server"),
         pytest.param(TOKEN, "Bearer", None, id="a token for one pull"),
     ],
 )
-def test_client_group_of_a_rescued_image(
-    tmp_path: Path, client: Identity, challenge: str, expected: ClientGroup | None, is_listed_first: bool
+async def test_client_group_of_a_rescued_image(
+    cluster: Authorizers, client: Identity, challenge: str, expected: ClientGroup | None, is_listed_first: bool
 ) -> None:
-    async def play(cluster: Cluster) -> None:
-        cluster.registry.challenge = f'{challenge} realm="it"'
-        cluster.accept(client)
-        cluster.replicas = [] if is_listed_first else None
-        worker = await cluster.node(credential=client if client.is_node else None)
-        assert await pulls(worker, ANONYMOUS if client.is_node else client)
-        cluster.registry.failure = ContentUnknown("404")
-        secured = await (await cluster.replica(MONDAY)).check(is_missing=True)
-        assert (secured.client_group if isinstance(secured, Servable) else None) is expected
-
-    in_cluster(play)(tmp_path)
+    cluster.registry.challenge = f'{challenge} realm="it"'
+    cluster.accept(client)
+    cluster.replicas = [] if is_listed_first else None
+    worker = cluster.node(credential=client if client.is_node else None)
+    assert await worker.pulls(ANONYMOUS if client.is_node else client)
+    cluster.registry.failure = ContentUnknown("404")
+    secured = await cluster.replica(MONDAY).check(is_missing=True)
+    assert (secured.client_group if isinstance(secured, Servable) else None) is expected
 
 
-@in_cluster
-async def test_passwords_of_a_cloud_do_not_push_out_a_pull_secret(cluster: Cluster) -> None:
-    of_cloud = [Identity(basic("AWS", str(number))) for number in range(6)]
+async def test_passwords_of_a_cloud_do_not_push_out_a_pull_secret(cluster: Authorizers) -> None:
+    of_cloud = [Identity(basic("AWS", str(number))) for number in range(PASSWORDS_MAX + 1)]
     cluster.accept(PULL_SECRET, *of_cloud)
-    await cluster.replica()
-    with patch.multiple("app.access.rules.access_list", LIST_MAX=4, USERS_MAX=2):
-        for identity in (PULL_SECRET, *of_cloud):
-            assert await cluster.visit(identity)
-        cluster.begin_outage()
-        assert [await cluster.visit(one) for one in (PULL_SECRET, of_cloud[0], of_cloud[-1])] == [True, False, True]
+    cluster.replica()
+    for identity in (PULL_SECRET, *of_cloud):
+        assert await cluster.visit(identity)
+    assert await cluster.in_outage(PULL_SECRET, of_cloud[0], of_cloud[-1]) == [True, False, True]
 
 
-@in_cluster
-async def test_copy_is_closed_once_all_its_credentials_are_refused(cluster: Cluster) -> None:
-    replica = await cluster.replica()
+async def test_copy_is_closed_once_all_its_credentials_are_refused(cluster: Authorizers) -> None:
+    replica = cluster.replica()
     assert [await cluster.visit(one) for one in (ALICE, BOB)] == [True, True]
     cluster.accept()
     assert not await cluster.visit(ALICE)
@@ -434,16 +376,24 @@ async def test_copy_is_closed_once_all_its_credentials_are_refused(cluster: Clus
     assert isinstance(await replica.check(), Unservable)
 
 
-@in_cluster
-async def test_kept_copy_has_its_grants_after_all_tables_are_gone(cluster: Cluster) -> None:
+async def test_facts_pass_from_replica_to_replica_within_an_outage(cluster: Authorizers) -> None:
     cluster.accept(ANONYMOUS)
-    source = await cluster.node()
-    assert await pulls(source)
+    source = cluster.node()
+    assert await source.pulls()
     cluster.begin_outage()
     for _ in range(2):
-        replica = await cluster.replica()
+        replica = cluster.replica()
         assert await replica.check() == Servable(ClientGroup.EVERYBODY)
-        assert not list(replica.cache.layout.access_records())
-        cluster.remove(source)
+        await source.stop()
         source = replica
     assert await cluster.in_outage(ANONYMOUS) == [True]
+
+
+async def test_public_copy_lapses_when_another_node_sees_it_denied(cluster: Authorizers) -> None:
+    replica = cluster.replica()
+    cluster.accept(ANONYMOUS)
+    ready = await replica.check(is_online=True)
+    assert (ready, ready.has_lapsed) == (Servable(ClientGroup.EVERYBODY), False)
+    cluster.accept()
+    assert not await cluster.visit(ANONYMOUS)
+    assert ready.has_lapsed
