@@ -66,7 +66,7 @@ class Upstream:
             return "old"
 
         async def fallback() -> Fallback[str]:
-            return Fallback(serve, needs_outage, is_reusable=is_reusable, is_kept=step is not ALONE)
+            return Fallback(serve, needs_outage=needs_outage, is_reusable=is_reusable, is_kept=step is not ALONE)
 
         began = self.clock()
         try:
