@@ -63,6 +63,7 @@ def surplus(*facts: Fact) -> set[Fact]:
         pytest.param([(MEMBER, UNDATED), (DENIED, UNDATED)], "denied", id="a tie without dates"),
         pytest.param([(DENIED, 1), (MEMBER, UNDATED)], "denied", id="an undated grant ends no denial"),
         pytest.param([(DENIED, 1), (ALLOWED, 2)], "allowed", id="one blob opens no repository"),
+        pytest.param([(MEMBER, 1), (DENIED, 2), (ALLOWED, 3)], "allowed", id="nor does it open one again"),
         pytest.param([(MEMBER, 1), (ALLOWED, 2)], "member", id="nor does it close one"),
         pytest.param([(VOUCHED, 1)], "member", id="a holder's password"),
         pytest.param([(DENIED, 1), (VOUCHED, 2)], "denied", id="a holder ends no denial"),

@@ -19,6 +19,7 @@ from app.access.rules.facts import (
     ALLOWING,
     DENYING,
     IMPORTER,
+    MEMBERSHIP,
     PUBLIC,
     SOME_CREDENTIAL,
     THIS_NODE,
@@ -273,8 +274,16 @@ class ClusterFacts:
         client, known = await self.principals(request, node), self.of(request.scope)
         is_hidden = any(known.date(one, [Outcome.HIDDEN]) > known.date(one, ALLOWING) for one in client.current)
         if client.is_node and not is_hidden:
-            ended = filter(known.denies, client.current)
-            if self._store.add(request.scope, [Verdict(one, Outcome.ALLOWED, date, client.user) for one in ended]):
+            ended = (
+                Verdict(
+                    one,
+                    Outcome.MEMBER if known.date(one, MEMBERSHIP) >= UNDATED else Outcome.ALLOWED,
+                    date,
+                    client.user,
+                )
+                for one in filter(known.denies, client.current)
+            )
+            if self._store.add(request.scope, list(ended)):
                 self.replication.note_news(request.scope)
 
     async def note_password(self, request: AccessRequest[Any], node: Identity, *, as_holder: bool = False) -> None:

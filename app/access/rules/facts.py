@@ -80,6 +80,7 @@ class Outcome(StrEnum):
 
 ALLOWING: Final = frozenset({Outcome.ALLOWED, Outcome.MEMBER})
 GRANTING: Final = ALLOWING | {Outcome.VOUCHED}
+MEMBERSHIP: Final = frozenset({Outcome.MEMBER, Outcome.VOUCHED})
 DENYING: Final = frozenset({Outcome.DENIED, Outcome.HIDDEN})
 
 
@@ -216,8 +217,11 @@ class Facts:
         return self.allows(PUBLIC) and self.date(PUBLIC, ALLOWING) > date
 
     def is_member(self, principal: str) -> bool:
-        """Return whether a principal may read all that the scope contains."""
-        return self.date(principal, (Outcome.MEMBER, Outcome.VOUCHED)) >= UNDATED and not self.denies(principal)
+        """Return whether a principal may read all that the scope contains.
+
+        After a denial, it must become a member anew. It may since have been allowed only for public content.
+        """
+        return self.date(principal, MEMBERSHIP) > self.date(principal, DENYING) and not self.denies(principal)
 
     @property
     def is_private(self) -> bool:
