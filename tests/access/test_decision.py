@@ -146,6 +146,7 @@ def test_deletion_explains_only_a_404(outcome: Outcome, content: str) -> None:
     ("outcome", "date", "is_ready", "expected"),
     [
         pytest.param(MISSING, 1, False, [ANYBODY, ALICE], id="404 before the version"),
+        pytest.param(MISSING, 2, False, [], id="404 in the same millisecond"),
         pytest.param(MISSING, 3, False, [], id="404"),
         pytest.param(MISSING, 3, True, [ANYBODY], id="404 that the holders do not get"),
         pytest.param(REFUSED, 3, True, [], id="another refusal"),

@@ -16,6 +16,7 @@ from app.access.rules.facts import (
     PUBLIC,
     SOME_CREDENTIAL,
     THIS_NODE,
+    UNDATED,
     Contains,
     Facts,
     Outcome,
@@ -223,7 +224,7 @@ def is_denied(known: Knowledge, client: Principals) -> bool:
     )
     refusing = {Outcome.REFUSED} if is_excused else {Outcome.REFUSED, Outcome.MISSING}
     for principal in client.current:
-        if facts.denies(principal) or facts.date(principal, refusing) > facts.date(principal, ALLOWING):
+        if facts.denies(principal) or facts.date(principal, refusing) >= max(UNDATED, facts.date(principal, ALLOWING)):
             return True
         shown = facts.shown(known.content, principal)
         refusals = (one for one in facts.about(known.content) if isinstance(one, Verdict) and one.outcome in refusing)
