@@ -95,7 +95,7 @@ class LocalFacts:
         held = [image for _, image in listing if digest in image.blobs]
         is_here = bool(held) or self._cache.get(ContentKey.of_digest(digest)) is not None
         is_own = is_kept or known.shown(content, SENDER) is not None
-        is_own = is_own or any(image.is_imported and digest in image.blobs for image in images)
+        is_own = is_own or any(self._is_import(scope, image) and digest in image.blobs for image in images)
         return Report(
             tuple(facts),
             is_kept,
@@ -107,7 +107,7 @@ class LocalFacts:
         """Yield the facts about a blob or manifest that follow from containerd's images of the repository."""
         scope, digest, content = question.scope, Digest.parse(common_name(question.key.text)), content_id(question.key)
         images = [image for name, image in self.images_with(digest) if name == scope and digest in image.blobs]
-        if any(image.is_imported for image in images):
+        if any(self._is_import(scope, image) for image in images):
             yield Contains(content, IMPORTER, UNDATED)
         # The node may have written the blob into containerd for another repository. A pull labels it without a
         # download.
@@ -122,6 +122,11 @@ class LocalFacts:
         held = [image for _, image in self.images_with(digest) if digest in image.blobs]
         is_here = bool(held) or self._cache.get(ContentKey.of_digest(digest)) is not None
         return is_here and self._is_vouched(digest, held, host)
+
+    def _is_import(self, scope: Name, image: SharedImage) -> bool:
+        """Return whether an image was imported, on this node or on the node from which this one has pulled it."""
+        root = content_id(ContentKey.of_digest(image.root))
+        return image.is_imported or self.store.of(scope).shown(root, IMPORTER) is not None
 
     def _is_vouched(self, digest: Digest, held: Sequence[SharedImage], host: str) -> bool:
         """Return whether this node's copy of a digest came from `host`, or from the host of a public scope with it."""
