@@ -39,7 +39,7 @@ from app.content.reference import ImageReference
 from app.content.requester import Requester
 from app.content.source import ManifestStat, MetadataSource, NoCollapser, RequestCollapser, SourceKind
 from app.download.reader import Reader
-from app.errors import BadRequest, ContentUnknown, DigestMismatch, PeerdError, UpstreamUnavailable
+from app.errors import BadRequest, ContentUnknown, DigestMismatch, PeerdError, UpstreamDenied, UpstreamUnavailable
 from app.resolver.blobs import Sources, at_no_node
 from app.resolver.documents import Documents, bytes_of
 from app.resolver.resolver import Resolver, Usable
@@ -360,7 +360,9 @@ class Manifests:
             return self._save(location, digest, *await self._sources.upstream.manifest(location))
         except PeerdError as error:
             is_busy = isinstance(error, UpstreamUnavailable) and error.retry_after_seconds is not None
-            if location.tag is None or is_busy:
+            # The tag must not become a way around a block, such as Harbor's for a vulnerable private image.
+            is_blocked = isinstance(error, UpstreamDenied) and error.status in (403, 412) and location.authorization
+            if location.tag is None or is_busy or is_blocked:
                 raise
             log.info("%s; requesting its tag %s instead", error, location.tag)
         return self._save(
