@@ -358,7 +358,7 @@ class GatedNode:
 
     async def _admits(self, part: Part) -> bool:
         try:
-            await self.authorizer.authorize(*self.requests.part(part))
+            await self.authorizer.authorize(*self.requests.part(replace(part, requester=self._policy.requester)))
         except PeerdError:
             return False
         return True

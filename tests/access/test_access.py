@@ -21,6 +21,7 @@ pytestmark = pytest.mark.system
 
 PERMITTED_CLIENTS = ("a user", "another user")
 NODES = 3
+CONTAINERD = {"User-Agent": "containerd/v2.2.0"}
 
 
 @dataclass(frozen=True)
@@ -156,8 +157,8 @@ def test_one_request_to_upstream_per_client_and_content(
         client, 2
     )  # After a refusal, there is also an anonymous request.
     before = private.asked(path)
-    for _ in range(5):
-        node.ask(target, headers=headers_of(client))
+    for _ in range(5):  # Another client's request for a manifest would begin a pull, which always asks.
+        node.ask(target, headers={**headers_of(client), **(CONTAINERD if "manifest" in content else {})})
     # A 401 to an anonymous request counts for its repository for a moment.
     anonymous = client not in PERMITTED_CLIENTS
     assert expected_requests - anonymous <= private.asked(path) - before <= expected_requests

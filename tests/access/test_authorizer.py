@@ -16,6 +16,7 @@ from app.content.key import ContentKey
 from app.content.requester import Requester
 from app.errors import ContentUnknown, Unobtainable, UpstreamDenied, UpstreamUnavailable
 from app.resolver.fingerprints import Fingerprints
+from app.upstream.auth.token import THIS_PROCESS
 from tests.access.authorizers import (
     ALICE,
     BOB,
@@ -266,7 +267,7 @@ async def test_node_without_its_entry_loses_its_access(authorizers: Authorizers)
     node.credential = _of_node("monday")
     authorizers.registry.sizes = {node.credential: SIZE}
     assert await node.admits(LAYER)
-    node.credential = Identity("for other registries", is_node=True, is_for_other_hosts=True)
+    node.credential = Identity(THIS_PROCESS, is_node=True, is_for_other_hosts=True)
     authorizers.begin_outage()
     assert not await node.admits(LAYER)
 

@@ -22,17 +22,17 @@ def restart(node: Node) -> None:
     node.program.start_again()
 
 
-def test_public_image_costs_the_cluster_one_question_for_each_part(world: World, tmp_path: Path) -> None:
+def test_public_image_costs_one_question_for_each_pull_and_one_for_each_layer(world: World, tmp_path: Path) -> None:
     parts = {target: data for target, data in image(world, "open/app").items() if "sha256" in target}
-    with running_nodes(tmp_path, 4, *world.options, "--consent-ttl", "0s", *PATIENT) as nodes:
+    with running_nodes(tmp_path, 4, *world.options, *PATIENT) as nodes:
         for node in nodes:
             for authorization in (None, ALICE):
                 assert {target: gets(node, target, authorization) for target in parts} == parts
             wait_until_agreed(nodes)
         restart(nodes[0])
         assert {target: gets(nodes[0], target) for target in parts} == parts
-    # The question, and the content itself.
-    assert [len(world.origin.asked_for(target.partition("?")[0])) for target in parts] == [2, 2]
+    # The questions, and the content itself.
+    assert [len(world.origin.asked_for(target.partition("?")[0])) for target in parts] == [9 + 1, 1 + 1]
 
 
 @pytest.mark.smoke

@@ -91,7 +91,7 @@ def test_cache_that_has_lost_its_records_is_closed(world: World, tmp_path: Path)
     with local_node(tmp_path, *world.options, *NOW) as node:
         assert all(gets(node, target, ALICE if "alice" in target else None) for target in (*public, *closed))
         node.stop()
-        shutil.rmtree(tmp_path / "node/v2/consent")
+        shutil.rmtree(tmp_path / "node/v2/facts")
         (tmp_path / "node/v2/labels.json").unlink()
         world.cause("500")
         node.start()

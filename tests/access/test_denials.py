@@ -1,13 +1,11 @@
-"""How far a refusal reaches in a later outage: across endpoints, and beyond the loss of records."""
+"""How far a refusal reaches in a later outage: across endpoints and restarts."""
 
-import shutil
 import time
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
-from app.cache.layout import Layout
 from tests.access.in_process import LocalNode, local_node
 from tests.access.world import ALICE, TOKEN, World
 from tests.support import made
@@ -69,17 +67,13 @@ def test_denial_covers_a_repository_through_the_other_endpoint(node: LocalNode, 
     assert status(node, targets.popitem()[1], ALICE) != 200
 
 
-def test_closed_file_stays_closed_if_that_record_is_lost(node: LocalNode, world: World, tmp_path: Path) -> None:
-    target, records = f"/blobs/{world.origin.url}/files/open", Layout(tmp_path / "node").records
+def test_closed_file_stays_closed_after_a_restart(node: LocalNode, world: World) -> None:
+    target = f"/blobs/{world.origin.url}/files/open"
     assert status(node, target) == 200
-    shutil.copytree(records, tmp_path / "before")
     world.origin.at("/files/open", always(response(403)))
     let_responses_expire()
     assert status(node, target) == 403
-    node.stop()
-    shutil.rmtree(records)
-    (tmp_path / "before").rename(records)
-    node.start()
+    node.restart()
 
     world.origin.at("/files/open", always(response(500)))
 

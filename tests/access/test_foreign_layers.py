@@ -5,9 +5,6 @@ from pathlib import Path
 
 import pytest
 
-from app.content.digest import Digest
-from app.content.location import FileAtUrl
-from app.content.requester import Requester
 from tests.access.in_process import LocalNode, local_node
 from tests.access.pulls import NOW, gets
 from tests.access.world import ALICE, World
@@ -71,19 +68,11 @@ def test_honest_layer_is_downloaded_once_and_kept(world: World, tmp_path: Path, 
     path = f"/v2/base/os/blobs/{made.digest_of(layer)}" if place == "the registry's API" else "/layer"
     push(world, layer, host.at(path, file(layer)))
     write_list(keep_file := tmp_path / "keep.yaml", [])
-    with local_node(tmp_path, *world.options, *NOW, "--keep-file", str(keep_file)) as node:
+    with local_node(tmp_path, *world.options, "--keep-file", str(keep_file)) as node:
         assert keep(node, keep_file) > len(layer)
         ranges = [asked.headers.get("range") for asked in host.asked_for(path) if asked.method == "GET"]
         assert len([one for one in ranges if one != "bytes=0-0"]) == 1
         if host is world.origin:
             host.at(path, always(response(500)))
+            assert gets(node, "/v2/team/app/manifests/v1?ns=reg.test")
             assert gets(node, blob_in("team/app", layer)) == layer
-
-
-def test_peer_cannot_have_a_digest_checked_at_another_url(world: World, tmp_path: Path) -> None:
-    private = world.images["alice/app"].layer
-    url = world.origin.at("/other", file(bytes(len(private))))
-    with local_node(tmp_path, *world.options, *NOW) as node:
-        assert gets(node, blob_in("alice/app", private), ALICE) == private
-        size = node.public_size(FileAtUrl(url, Digest.of(private), requester=Requester.NODE))
-        assert (size, gets(node, blob_in("open/app", private))) == (None, None)

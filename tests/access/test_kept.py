@@ -10,13 +10,16 @@ from typing import Any
 import pytest
 
 from app.access.checks.authorizer import ANONYMOUS_SECONDS
+from app.access.records.fact_files import FactFiles
 from app.access.rules.decision import Denied
-from app.cache.layout import Layout, read_whole
+from app.access.rules.facts import Verdict
+from app.cache.layout import read_whole
 from app.keep.formats import KEPT_JSON
 from app.routes.responses import fast_path
 from tests.access.in_process import LocalNode, local_node
 from tests.access.pods import Pod, pod_options
 from tests.access.world import ALICE, TOKEN, WRONG_TOKEN, World
+from tests.cache.unopened import unopened_cache
 from tests.support import made
 from tests.support.origin import always, file
 from tests.support.ports import free_port
@@ -138,7 +141,8 @@ def test_renewed_token_of_the_node_loads_a_kept_model_in_an_outage(
     replica: LocalNode, world: World, tmp_path: Path
 ) -> None:
     def accepted() -> int:
-        return len(list(Layout(replica.settings.cache_dir).access_lists.glob("*.accepted.*")))
+        facts = FactFiles(unopened_cache(replica.settings.cache_dir)).read()
+        return len({one.principal for _, one in facts if isinstance(one, Verdict) and one.is_grant})
 
     before = accepted()
     auth = tmp_path / "auth.json"

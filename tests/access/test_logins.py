@@ -72,9 +72,9 @@ def test_node_uses_the_password_in_the_configuration_of_containerd(world: World,
 
 def test_pull_with_a_right_password_causes_one_401(world: World, tmp_path: Path) -> None:
     """containerd 2 first asks without a credential, both to resolve an image and to fetch it."""
-    private = image(world, "alice/app")
+    private, agent = image(world, "alice/app"), {"User-Agent": "containerd/v2.2.0"}
     with local_node(tmp_path, *world.options) as node:
-        assert [gets(node, target) for target in private] == [None] * len(private)
-        assert {target: gets(node, target, ALICE) for target in private} == private
+        for target, data in private.items():
+            assert [gets(node, target, one, **agent) for one in (None, ALICE)] == [None, data]
     asked = [one for target in private for one in world.origin.asked_for(target.partition("?")[0])]
     assert sum(one.authorization is None for one in asked) == 1

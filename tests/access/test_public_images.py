@@ -153,7 +153,7 @@ async def test_inventory_tells_and_advertises_imported_images(
     }
     inventory = await take_inventory(images, held, ShareRule(), children_of)
     assert inventory.images == {SCOPE: [IMPORTED if is_imported else PULLED]}
-    assert (Name.of_imports(SCOPE) in difference(Inventory(), inventory).repositories_added) is is_imported
+    assert (Name.of_imports(SCOPE) in difference(Inventory(), inventory).names_added) is is_imported
 
 
 async def test_inventory_has_only_the_images_that_may_be_shared() -> None:

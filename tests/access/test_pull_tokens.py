@@ -1,6 +1,7 @@
 """Which clients log in at peerd itself, and what its token is good for."""
 
 import json
+import time
 from collections.abc import Iterator
 from pathlib import Path
 from unittest.mock import Mock
@@ -11,6 +12,7 @@ from starlette.requests import Request
 from app.content.requester import Requester
 from app.routes.challenges import is_local
 from app.routes.node import SEEN_NODE
+from app.upstream.auth.token import _SAME_PULL_SECONDS
 from tests.access.in_process import LocalNode, local_node
 from tests.support import made
 from tests.support.origin import Origin, always, file
@@ -110,6 +112,7 @@ def test_pull_from_before_a_denial_does_not_end_it(node: LocalNode, registry: Or
     earlier = log_in(node)
     assert ask(node, Authorization=earlier)[0] == 200
     registry.at("/token", always(response(401)))
+    time.sleep(_SAME_PULL_SECONDS)  # Only a request for a manifest shows at once that another pull has begun.
     assert ask(node, Authorization=log_in(node))[0] == 401
     assert ask(node, SECOND, Authorization=earlier)[0] == 200
     begin_outage(registry)

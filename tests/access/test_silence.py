@@ -85,7 +85,7 @@ class Registry:
             return "old"
 
         async def fallback() -> Fallback[str]:
-            return Fallback(serve, False, SILENT_IMAGE_SECONDS, is_reusable=False, is_kept=self.is_kept)
+            return Fallback(serve, SILENT_IMAGE_SECONDS, is_reusable=False, is_kept=self.is_kept)
 
         request, began = object(), self._clock()
         ask = partial(self._lookups.ask, lookup or request, self._look_up)

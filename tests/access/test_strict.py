@@ -1,5 +1,6 @@
 """One node with `--consent upstream`."""
 
+import asyncio
 import json
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -102,6 +103,12 @@ def test_concurrent_requests_share_one_check(node: LocalNode, origin: Origin) ->
     url = origin.at(path, file(data))
     target = f"{path}?ns=origin.test"
     assert node.ask(target, headers={"Authorization": "Bearer first"}).body == data
+
+    async def slowly(asked: Asked, wire: Wire) -> None:
+        await asyncio.sleep(0.5)
+        await file(data)(asked, wire)
+
+    origin.at(path, slowly)
     before = len(origin.asked_for(path))
 
     def ask(_: int) -> bytes:
