@@ -234,9 +234,7 @@ class Authorizer:
         for identity in identities:
             try:
                 async with asyncio.timeout(ANONYMOUS_SECONDS if identity == ANONYMOUS != identities[-1] else None):
-                    response = await self._ask(
-                        request, lookup, identity, _login(request, is_fresh=self._is_fresh(request, identity))
-                    )
+                    response = await self._ask(request, lookup, identity, self._login(request, identity))
             except TimeoutError:
                 errors[identity] = UpstreamUnavailable(_TOO_SLOW)
             except LoginWanted:
@@ -257,6 +255,19 @@ class Authorizer:
         if any(isinstance(one, UpstreamUnavailable | UpstreamBlocked | SourceLied) for one in errors.values()):
             raise NoUsableResponse(failure, is_outage=isinstance(errors.get(ANONYMOUS), UpstreamDown))
         raise failure
+
+    def _login(self, request: AccessRequest[Any], identity: Identity) -> Login:
+        """Return how to log in at a registry.
+
+        A running pull keeps its token, as it would without peerd. Nor does it repeat an anonymous request in a private
+        repository, because registries count the 401s of each address.
+        """
+        if isinstance(location := request.location, FileAtUrl):
+            return Login()
+        is_running = location.has_pull_token or self._is_fresh(request, identity)
+        if identity == ANONYMOUS and self.facts.of(request.scope).denies(PUBLIC):
+            is_running |= self.check_cache.is_just_refused(request, identity, self.policy.repeat_seconds)
+        return Login(request.begins_pull or not is_running, location.can_log_in)
 
     async def _ask(
         self, request: AccessRequest[T], lookup: UpstreamLookup[T], identity: Identity, login: Login
@@ -342,10 +353,3 @@ async def with_node_credential(request: AccessRequest[T], lookup: UpstreamLookup
     """Return the request with the node credential as its last identity, if the client may use one."""
     node = await lookup.node_identity()
     return request if node is None else replace(request, identities=[*request.identities, node])
-
-
-def _login(request: AccessRequest[Any], *, is_fresh: bool) -> Login:
-    """Return how to log in at a registry. A running pull keeps its token, as it would without peerd."""
-    if isinstance(location := request.location, FileAtUrl):
-        return Login()
-    return Login(request.begins_pull or not (is_fresh or location.has_pull_token), location.can_log_in)

@@ -74,6 +74,10 @@ class CheckCache:
         allowed_at = self._allowed_at.get(key, -math.inf)
         return self.clock() - allowed_at < seconds and not self._is_ended(request, identity, allowed_at)
 
+    def is_just_refused(self, request: AccessRequest[Any], identity: Identity, seconds: float) -> bool:
+        """Return whether upstream has refused an identity something in the request's scope within `seconds`."""
+        return self.clock() - self._refused_at.get(self.pull(request.scope, identity), -math.inf) < seconds
+
     def put(self, request: AccessRequest[Any], identity: Identity, result: CheckResult, *, requested_at: float) -> None:
         """Cache the result of an access check that was sent at `requested_at`, on this cache's clock."""
         self._table(request)[self.request(request, identity)] = requested_at, result
