@@ -1,5 +1,6 @@
 """A manifest can give any URL for any digest, so a foreign layer's URL proves only the bytes that it sends."""
 
+import asyncio
 import json
 from pathlib import Path
 
@@ -13,7 +14,7 @@ from tests.support import made
 from tests.support.oci import CONFIG, LAYER, descriptor, document
 from tests.support.origin import always, file
 from tests.support.waiting import wait_until
-from tests.upstream.conversation import response
+from tests.upstream.conversation import Asked, Wire, response
 
 
 def push(world: World, layer: bytes, url: str) -> None:
@@ -66,7 +67,12 @@ def test_honest_layer_is_downloaded_once_and_kept(world: World, tmp_path: Path, 
     layer = made.content(place, 20_000)
     host = world.own if place == "another host" else world.origin
     path = f"/v2/base/os/blobs/{made.digest_of(layer)}" if place == "the registry's API" else "/layer"
-    push(world, layer, host.at(path, file(layer)))
+
+    async def after_a_moment(asked: Asked, wire: Wire) -> None:
+        await asyncio.sleep(0.01)  # The registry's 404 for the layer must be the older fact.
+        await file(layer)(asked, wire)
+
+    push(world, layer, host.at(path, after_a_moment))
     write_list(keep_file := tmp_path / "keep.yaml", [])
     with local_node(tmp_path, *world.options, "--keep-file", str(keep_file)) as node:
         assert keep(node, keep_file) > len(layer)
