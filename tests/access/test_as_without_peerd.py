@@ -1,0 +1,203 @@
+"""With default lifetimes, a pull gets what the registry would give it at that moment, and no more in a later outage."""
+
+import asyncio
+import json
+import time
+from collections.abc import Iterator
+from pathlib import Path
+from unittest.mock import Mock
+
+import httpx
+import pytest
+from starlette.routing import Router
+
+from app.content.digest import Digest
+from app.content.location import BlobInRegistry
+from app.content.requester import Requester
+from app.errors import UpstreamDown
+from app.peer_rpc.calls import PUBLIC_PATH
+from app.peer_rpc.documents import location_fields
+from app.peer_rpc.request_collapsing import CollapsingRoutes
+from tests.access.in_process import LocalNode, local_node
+from tests.access.token_registry import Pull, TokenRegistry
+from tests.access.world import ALICE, BOB, Image
+from tests.support import made
+from tests.support.nodes import PATIENT, running_nodes, wait_until_agreed
+from tests.support.oci import MANIFEST
+from tests.support.origin import Origin, file
+
+OLD, NEW = Image.of("old"), Image.of("new")
+DIGEST = made.digest_of(OLD.manifest)
+MANIFEST_PATH, LAYER_PATH = OLD.by_digest
+VERDICT_SECONDS = 30
+
+
+@pytest.fixture
+def hub(origin: Origin) -> TokenRegistry:
+    hub = TokenRegistry(origin, rights={ALICE: {"red/app"}, BOB: set()}, public={"open/app"})
+    hub.push("red/app", OLD)
+    return hub
+
+
+@pytest.fixture
+def own() -> Iterator[TokenRegistry]:
+    """A listed registry that another team runs."""
+    with Origin.running() as origin:
+        yield TokenRegistry(origin, "blue.test", public={"blue/app"})
+
+
+@pytest.fixture
+def node(tmp_path: Path, hub: TokenRegistry, own: TokenRegistry) -> Iterator[LocalNode]:
+    with local_node(tmp_path, *hub.options, *own.options) as node:
+        yield node
+
+
+@pytest.mark.parametrize(("repository", "secret"), [("open/app", None), ("open/app", BOB), ("red/app", ALICE)])
+def test_pull_directly_after_a_push_gets_the_new_image(
+    node: LocalNode, hub: TokenRegistry, repository: str, secret: str | None
+) -> None:
+    for image in (OLD, NEW, OLD, NEW):
+        hub.push(repository, image)
+        assert Pull(node, repository, secret).image() == image
+    hub.is_down = True
+    assert Pull(node, repository, secret).image() == NEW
+
+
+@pytest.mark.parametrize("reference", ["v1", DIGEST], ids=["tag", "digest"])
+def test_repository_that_is_made_private_is_closed_at_once_and_in_an_outage(
+    node: LocalNode, hub: TokenRegistry, reference: str
+) -> None:
+    hub.public.add("red/app")
+    assert [Pull(node, "red/app", one).image() for one in (None, BOB)] == [OLD, OLD]
+    hub.public.remove("red/app")
+    for hub.is_down in (False, True):
+        assert [Pull(node, "red/app", one).image(reference) for one in (None, BOB, ALICE)] == [None, None, OLD]
+        time.sleep(1.1)  # A node repeats a response for a second.
+        assert [Pull(node, "red/app").get(path) for path in OLD.by_digest] == [None, None]
+        node.restart()
+
+
+def test_repository_that_is_made_private_is_closed_outside_a_pull_too(node: LocalNode, hub: TokenRegistry) -> None:
+    hub.public.add("red/app")
+    assert Pull(node, "red/app").image() == OLD
+    hub.public.remove("red/app")
+    time.sleep(VERDICT_SECONDS)
+    assert node.ask(f"/v2/red/app/{LAYER_PATH}?ns=reg.test").status != 200
+
+
+def test_formerly_public_image_is_not_served_through_another_repository(node: LocalNode, hub: TokenRegistry) -> None:
+    hub.public.add("red/app")
+    hub.push("open/app", NEW)
+    assert Pull(node, "red/app").image() == OLD
+    hub.public.remove("red/app")
+    for hub.is_down in (False, True):
+        assert (pull := Pull(node, "open/app")).image() == NEW
+        assert [pull.get(path) for path in OLD.by_digest] == [None, None]
+        node.restart()
+
+
+@pytest.mark.parametrize("is_denial_seen", [True, False], ids=["after a 401", "401s went elsewhere"])
+def test_revoked_secret_gets_nothing_when_its_account_is_locked(
+    node: LocalNode, hub: TokenRegistry, is_denial_seen: bool
+) -> None:
+    assert Pull(node, "red/app", ALICE).image() == OLD
+    del hub.rights[ALICE]
+    if is_denial_seen:
+        assert Pull(node, "red/app", ALICE).image() is None
+    hub.locked.add(ALICE)
+    for reference in ("v1", DIGEST, "v1"):
+        assert Pull(node, "red/app", ALICE).image(reference) is None
+
+
+def test_429_for_all_logins_is_an_outage(node: LocalNode, hub: TokenRegistry) -> None:
+    assert Pull(node, "red/app", ALICE).image() == OLD
+    hub.locked |= {ALICE, None}
+    assert Pull(node, "red/app", ALICE).image() == OLD
+
+
+@pytest.mark.parametrize("secrets", [(None, BOB, ALICE), (ALICE, BOB, None)], ids=["anonymous first", "member first"])
+def test_each_client_gets_its_own_image_under_one_tag(
+    node: LocalNode, hub: TokenRegistry, secrets: tuple[str | None, ...]
+) -> None:
+    hub.public.add("red/app")
+    hub.push("red/app", NEW, is_hidden=True)
+    expected = {None: OLD, BOB: OLD, ALICE: NEW}
+    assert {one: Pull(node, "red/app", one).image() for one in secrets * 2} == expected
+    for hub.is_down in (False, True):
+        for secret in (None, BOB):
+            assert (pull := Pull(node, "red/app", secret)).image(DIGEST) == OLD
+            assert [pull.get(path) for path in NEW.by_digest] == [None, None]
+        node.restart()
+
+
+def test_removed_member_gets_only_the_public_image_of_its_repository(node: LocalNode, hub: TokenRegistry) -> None:
+    hub.public.add("red/app")
+    hub.push("red/app", NEW, is_hidden=True)
+    assert [Pull(node, "red/app", one).image() for one in (None, ALICE)] == [OLD, NEW]
+    hub.rights[ALICE].clear()
+    time.sleep(VERDICT_SECONDS)
+    assert (pull := Pull(node, "red/app", ALICE)).image() == OLD
+    assert [pull.get(path) for path in NEW.by_digest] == [None, None]
+
+
+@pytest.mark.parametrize("path", [LAYER_PATH, MANIFEST_PATH], ids=["blob", "manifest"])
+def test_listed_registry_gets_no_private_content_by_claiming_its_digest(
+    node: LocalNode, hub: TokenRegistry, own: TokenRegistry, path: str
+) -> None:
+    assert Pull(node, "red/app", ALICE).image() == OLD
+    noise = bytes(len(OLD.by_digest[path]))
+    headers = {"Content_Type": MANIFEST, "Docker_Content_Digest": DIGEST} if path == MANIFEST_PATH else {}
+    for claimed in (path, "manifests/v1"):
+        own.origin.at(f"/v2/blue/app/{claimed}", file(noise, **headers))
+    for hub.is_down in (False, True):
+        for asked in (path, "manifests/v1"):
+            for more in ({}, {"Range": "bytes=0-99"}):
+                reply = node.ask(f"/v2/blue/app/{asked}?ns=blue.test", headers=more)
+                assert OLD.by_digest[path][:100] not in reply.body
+        assert Pull(node, "red/app").get(path) is None
+        assert Pull(node, "red/app", ALICE).image() == OLD
+        node.restart()
+
+
+def test_listed_registry_that_has_the_same_bytes_serves_them(node: LocalNode, own: TokenRegistry) -> None:
+    own.push("blue/app", OLD)
+    assert [Pull(node, "red/app", ALICE).image(), Pull(node, "blue/app", registry="blue.test").image()] == [OLD, OLD]
+    assert Pull(node, "red/app").get(LAYER_PATH) is None
+
+
+@pytest.mark.system
+def test_nodes_with_an_outdated_mirror_do_not_give_their_tag_to_others(tmp_path: Path, hub: TokenRegistry) -> None:
+    repositories = [f"open/app{number}" for number in range(8)]  # For some, the hash ranks the healthy node last.
+    with Origin.running() as origin:
+        mirror = TokenRegistry(origin)
+        for registry, image in ((mirror, OLD), (hub, NEW)):
+            registry.public.update(repositories)
+            for repository in repositories:
+                registry.push(repository, image)
+        with running_nodes(tmp_path, 3, *PATIENT, each=[mirror.options, mirror.options, hub.options]) as nodes:
+            *outdated, healthy = nodes
+            assert {Pull(node, one).image() for node in outdated for one in repositories} == {OLD}
+            wait_until_agreed(nodes)
+            assert {Pull(healthy, one).image() for one in repositories} == {NEW}
+
+
+async def test_node_without_egress_declines_the_lookups_of_its_peers() -> None:
+    """A peer asks again after a 202, but asks the registry itself after a 404."""
+
+    async def hangs(_location: object, **_: object) -> list[object]:
+        await asyncio.sleep(30)
+        return []
+
+    collapsing = CollapsingRoutes(Mock(), Mock(), [], Mock(public_facts=hangs), Mock())
+    transport = httpx.ASGITransport(Router(collapsing.routes))
+    async with httpx.AsyncClient(transport=transport, base_url="http://peer.test") as peer:
+
+        async def status(registry: str) -> int:
+            layer = BlobInRegistry(registry, "red/app", Digest.of(OLD.layer), requester=Requester.NODE)
+            return (await peer.post(PUBLIC_PATH, content=json.dumps(location_fields(layer)))).status_code
+
+        collapsing.note_result("reg.test", UpstreamDown("no connection"))
+        assert [await status("reg.test"), await status("other.test")] == [404, 202]
+        collapsing.note_result("reg.test", 200)
+        assert await status("reg.test") == 202
+    await asyncio.sleep(30)
