@@ -32,7 +32,7 @@ from app.access.request import (
     check_size,
 )
 from app.access.rules.decision import ANONYMOUS, Allowed, Identity, Knowledge, decide, is_refusal
-from app.access.rules.facts import PUBLIC, SOME_CREDENTIAL, UNDATED, content_id
+from app.access.rules.facts import PUBLIC, SOME_CREDENTIAL, UNDATED, Outcome, content_id
 from app.access.rules.policy import AccessPolicy
 from app.content.location import BlobInRegistry, FileAtUrl, Login, ManifestInRegistry
 from app.content.names import Name
@@ -136,8 +136,13 @@ class Authorizer:
             size = cached.size if isinstance(cached, Authorized) else None
             if self.policy.uses_records:
                 known = Knowledge(content=content_id(request.key), facts=self.facts.of(request.scope))
-                allowed = decide(known, await self.facts.principals(request, identity, is_accepted=True))
+                client = await self.facts.principals(request, identity, is_accepted=True)
+                allowed = decide(known, client)
                 if not isinstance(allowed, Allowed) or allowed.proof is None or allowed.proof.date == UNDATED:
+                    continue
+                # A former member may still get a public manifest, which renews no membership.
+                is_member = known.facts.date(client.presented, [Outcome.MEMBER]) > now_ms() - 1000 * self.ttl_seconds
+                if not (is_member or isinstance(cached, Authorized) or known.facts.shown(known.content, PUBLIC)):
                     continue
                 size = allowed.proof.size
             lookup.use(identity)
