@@ -194,7 +194,7 @@ async def test_node_without_egress_declines_the_lookups_of_its_peers() -> None:
 
         async def status(registry: str) -> int:
             layer = BlobInRegistry(registry, "red/app", Digest.of(OLD.layer), requester=Requester.NODE)
-            return (await peer.post(PUBLIC_PATH, content=json.dumps(location_fields(layer)))).status_code
+            return (await peer.post(PUBLIC_PATH, content=json.dumps({**location_fields(layer), "hops": 0}))).status_code
 
         collapsing.note_result("reg.test", UpstreamDown("no connection"))
         assert [await status("reg.test"), await status("other.test")] == [404, 202]

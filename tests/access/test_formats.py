@@ -58,6 +58,7 @@ def test_words() -> None:
     assert list(Outcome) == ["allowed", "member", "vouched", "denied", "hidden", "refused", "missing"]
     assert [facts.PUBLIC, facts.THIS_NODE] == ["anonymous", "node"]
     assert [facts.SOME_CREDENTIAL, facts.IMPORTER, facts.SENDER] == ["credential", "import", "sent"]
+    assert facts.DOWNLOADER == "downloaded"
     assert (facts.UNDATED, ANY_SIGNATURE) == (0, "any")
 
 

@@ -1,4 +1,4 @@
-"""A name that somebody has given to an image in one containerd does not replace the registry's in an outage."""
+"""A name that a user has given to an image in one containerd does not replace the registry's in an outage."""
 
 from collections.abc import Callable, Iterator
 from pathlib import Path

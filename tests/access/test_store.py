@@ -10,7 +10,7 @@ from unittest.mock import patch
 
 import pytest
 
-from app.access.records.local import LocalFacts
+from app.access.records.local import PUBLIC_MS, LocalFacts
 from app.access.records.peers import Question
 from app.access.records.store import FactStore, keys_of, now_ms
 from app.access.repositories import Repositories
@@ -357,6 +357,7 @@ async def test_copy_is_vouched_for_at_all_hosts_while_its_own_host_shows_it_to_e
         local.store.add(scope, [verdict, Contains(content_id(key), PUBLIC, 1, host=local.host_id(host))])
         return local.report(Question(OTHER_SCOPE, key, "other.test")).is_vouched
 
-    assert not is_vouched_after(OTHER_SCOPE, "other.test", Verdict(PUBLIC, Outcome.ALLOWED, 1))
-    assert is_vouched_after(SCOPE, HOST, Verdict(PUBLIC, Outcome.ALLOWED, 1))
-    assert not is_vouched_after(SCOPE, HOST, Verdict(PUBLIC, Outcome.DENIED, 2))
+    assert not is_vouched_after(OTHER_SCOPE, "other.test", Verdict(PUBLIC, Outcome.ALLOWED, now_ms()))
+    assert not is_vouched_after(SCOPE, HOST, Verdict(PUBLIC, Outcome.ALLOWED, now_ms() - PUBLIC_MS))
+    assert is_vouched_after(SCOPE, HOST, Verdict(PUBLIC, Outcome.ALLOWED, now_ms()))
+    assert not is_vouched_after(SCOPE, HOST, Verdict(PUBLIC, Outcome.DENIED, now_ms()))

@@ -20,7 +20,7 @@ class TokenRegistry:
 
     Attributes:
         rights: the private repositories that each valid secret may read.
-        public: the repositories that everybody may read.
+        public: the repositories that all clients may read.
         locked: the secrets whose logins get a 429.
         is_down: whether all requests get a 503.
     """
