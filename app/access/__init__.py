@@ -59,7 +59,7 @@ What a response does
     Upstream's response        What is recorded
     ------------------------   -----------------------------------------------------------------------------------
     The content                The principal is allowed, and the scope contains the content.
-    401, 403, or a hub's 404   The principal is denied in the scope. Each node that knows it to be allowed is told.
+    401, 403, or a hub's 404   The principal is denied in the scope. This is sent to each node that knows its grant.
     404                        This content is refused to the principal, on this node. For a kept image, a holder asks
                                too: if it gets the image, the 404 was a denial, and otherwise a deletion.
     Another 4xx                This content is refused to the principal, on this node.

@@ -290,7 +290,7 @@ class CollapsingRoutes:
         ]
 
     def note_result(self, registry: str, result: int | UpstreamError) -> None:
-        """Record how one of this node's requests to a registry has ended, whoever needed it."""
+        """Record how one of this node's requests to a registry has ended, for a client or for a peer."""
         if isinstance(result, UpstreamDown):
             self._unreachable[registry] = None
         elif isinstance(result, int):
