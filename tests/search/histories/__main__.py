@@ -52,13 +52,14 @@ def parsed_arguments() -> argparse.Namespace:
 def outcome(folder: Path, seed: int | str, *, shrinks: bool, logs: bool) -> tuple[str | None, Counter[str | Limit]]:
     """A report of the violation of a seed or an example, if it has one; and the `counts` of its world."""
     from tests.search.histories.examples import EXAMPLES
+    from tests.search.histories.parity.world import WorldOfParity
     from tests.search.histories.starts.world import WorldOfStarts
     from tests.search.histories.steps import generated, shrunk
     from tests.search.histories.world import World, played
 
     history = generated(int(seed)) if str(seed).isdigit() else EXAMPLES[seed]
     counts = Counter[str | Limit]()
-    world = WorldOfStarts if history.is_about_starts else World
+    world = WorldOfParity if history.is_about_parity else WorldOfStarts if history.is_about_starts else World
     play = partial(played, world=world, folder=folder / str(os.getpid()), counts=Counter())
     if (found := play(history, counts=counts)) is None:
         return None, counts

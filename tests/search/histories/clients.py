@@ -1,13 +1,12 @@
 """The clients of a history: containerd, pods and tools. The rules check each response that they get."""
 
 import asyncio
-import json
-import re
 from collections.abc import Coroutine
 from contextlib import suppress
 from typing import Any
 
 from tests.search.histories.combinations import combination
+from tests.search.histories.logins import authorization_after
 from tests.search.histories.machine import Machine
 from tests.search.histories.rules.limits import Limit, first_of
 from tests.search.histories.rules.ready import Promise
@@ -48,6 +47,8 @@ Statuses = list[int]
 
 PULL_SECONDS, LATE_PULL_SECONDS = 20.0, 60.0
 """How long ready content may take in any outage, and an image whose tag no holder may have got from the registry."""
+
+NODE_URL = "http://localhost"
 
 WITH_OWN_TOKENS = "bob"
 """The user whose pulls bring the registry's own tokens, as those of a containerd on another host do."""
@@ -205,10 +206,11 @@ class Clients:
         async def get(path: str) -> Reply:
             nonlocal sends
             reply = await self._get(visit, path, sends, headers)
-            if visit.user and not sends and reply.status == 401:
-                sends = visit.user
-                headers["Authorization"] = await log_in(visit.machine, reply, secret)
-                reply = await self._get(visit, path, sends, headers)
+            if reply.status == 401 and "Authorization" not in headers and not visit.is_at_pod_listener:
+                headers.update(await log_in(visit.machine, reply, secret, ready.repository))
+                if "Authorization" in headers:
+                    sends = visit.user
+                    reply = await self._get(visit, path, sends, headers)
             return reply
 
         if (reply := await get(path)).status != 200:
@@ -231,10 +233,12 @@ class Clients:
             nonlocal sends
             headers["User-Agent"] = "containerd/2"
             reply = await self._get(visit, path, sends, headers | logged_in)
-            if reply.status == 401 and user is not None and sends is None:
-                sends = self._upstream.token_for(user) if needs_token else user
-                if sends:
-                    logged_in["Authorization"] = await log_in(machine, reply, login(sends))
+            if reply.status == 401 and not logged_in:
+                has = self._upstream.token_for(user) if needs_token else user
+                if has or not user:
+                    logged_in.update(await log_in(machine, reply, has and login(has), repository_of(tag)))
+                if logged_in:
+                    sends = has
                     reply = await self._get(visit, path, sends, headers | logged_in)
             return reply
 
@@ -317,16 +321,15 @@ async def ask(machine: Machine, method: str, target: str, headers: dict[str, str
     return Reply(0)
 
 
-async def log_in(machine: Machine, challenged: Reply, secret: str) -> str:
-    """containerd's next `Authorization`. It exchanges a password for a token if the challenge says so."""
-    challenge = challenged.headers.get("WWW-Authenticate", "")
-    if not (challenge.startswith("Bearer") and secret.startswith("Basic")):
-        return secret
-    path, service = re.fullmatch(r'Bearer realm="http://localhost(.+)",service="(.+)"', challenge).groups()
-    reply = await ask(
-        machine, "GET", f"{path}{'&' if '?' in path else '?'}service={service}", {"Authorization": secret}
-    )
-    return f"Bearer {json.loads(reply.body)['token']}" if reply.status else secret
+async def log_in(machine: Machine, challenged: Reply, secret: str | None, repository: str) -> dict[str, str]:
+    """containerd's next `Authorization` header, or no header if its login at the node fails."""
+
+    async def get(url: str, authorization: str | None) -> Reply:
+        headers = {"Authorization": authorization} if authorization else {}
+        return await ask(machine, "GET", url.removeprefix(NODE_URL), headers)
+
+    authorization = await authorization_after(challenged, secret, repository, get)
+    return {"Authorization": authorization} if authorization else {}
 
 
 def tag_path(tag: str) -> str:

@@ -28,5 +28,5 @@ def seeds_for_missing(counts: Container[object], seeds: Iterable[int]) -> Iterat
         if not missing_in(counts):
             return
         history = generated(seed)
-        if not history.is_about_starts and missing_in(counts, history.tried_in):
+        if not (history.is_about_starts or history.is_about_parity) and missing_in(counts, history.tried_in):
             yield seed

@@ -2,9 +2,10 @@
 
 from typing import Any
 
+from tests.search.histories.history import ALL, HOLDER, WORKERS, History, Step
 from tests.search.histories.machine import EACH_POOL
+from tests.search.histories.parity.examples import EXAMPLES as ABOUT_PARITY
 from tests.search.histories.starts.examples import EXAMPLES as ABOUT_STARTS
-from tests.search.histories.steps import ALL, HOLDER, WORKERS, History, Step
 from tests.search.histories.upstream import AFTER, HANGS, LOGINS_FAIL, OUTAGES, PAGE
 from tests.search.histories.versions import FILE, IMAGES, INDEXES, MODEL, repository_of
 
@@ -511,4 +512,5 @@ EXAMPLES = {
         _step("kill", "c"),
     ),
     **ABOUT_STARTS,
+    **ABOUT_PARITY,
 }

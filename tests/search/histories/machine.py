@@ -42,6 +42,11 @@ TTL_SECONDS, INTERVAL_SECONDS = 1, 3
 LIST_SECONDS = 3.5
 """Until a node has read its list twice, and has acted on it."""
 
+Options = dict[str, str | bool | tuple[str, ...]]
+
+QUICK_KEEPING: Options = dict.fromkeys(("keep_interval", "keep_grace"), f"{INTERVAL_SECONDS}s")
+SHORT_LIFETIMES = QUICK_KEEPING | dict.fromkeys(("tag_ttl", "consent_ttl"), f"{TTL_SECONDS}s")
+
 CAPACITY = 100 << 30
 FREE = {"roomy": 0.5, "below the reserve": 0.155, "full": 0.0}
 """The share of a disk that other programs leave."""
@@ -65,7 +70,7 @@ class Containerd:
         self.folder.mkdir(parents=True)
         self.stored: dict[str, tuple[Version, float]] = {}
         self.discards_layers = False
-        self._sources: dict[str, set[str]] = {}
+        self._sources: dict[str, set[SourceRepository]] = {}
         """For each blob in the folder, the repositories whose pulls have needed it."""
         self._changed = asyncio.Event()
 
@@ -79,13 +84,19 @@ class Containerd:
         chain = list(image.layers.values())[: list(image.layers).index(digest) + 1]
         return any(list(one.layers.values())[: len(chain)] == chain for one, _ in self.stored.values())
 
-    def store(self, image: Version) -> None:
+    def store(self, image: Version, *, is_imported: bool = False) -> None:
+        sources = () if is_imported else [SourceRepository(image.host, image.repository)]
         for digest, data in self._parts(image).items():
             if not self.is_unpacked(image, digest):
                 if not self.has(digest):
                     (self.folder / digest[7:]).write_bytes(data)
-                self._sources.setdefault(digest, set()).add(image.repository)
+                self._sources.setdefault(digest, set()).update(sources)
         self.stored[image.tag] = image, time.time()
+        self._collect()
+
+    def add_name(self, tag: str, image: Version) -> None:
+        """As `ctr images tag --force`."""
+        self.stored[tag] = image, time.time()
         self._collect()
 
     def remove_image(self, tag: str) -> None:
@@ -121,7 +132,7 @@ class Containerd:
 
     async def images(self) -> list[StoredImage]:
         return [
-            StoredImage(f"{HOST}/{tag}", BlobDescriptor(one.media_types[one.id], Digest.parse(one.id), len(one.parts[one.id])), at)
+            StoredImage(f"{one.host}/{tag}", BlobDescriptor(one.media_types[one.id], Digest.parse(one.id), len(one.parts[one.id])), at)
             for tag, (one, at) in self.stored.items()
         ]  # fmt: skip
 
@@ -130,7 +141,7 @@ class Containerd:
             Digest.parse(digest): StoredBlob(
                 len(data),
                 frozenset(map(Digest.parse, self._protected(image))),
-                frozenset(SourceRepository(HOST, one) for one in self._sources[digest]),
+                frozenset(self._sources[digest]),
             )
             for image, _ in self.stored.values()
             for digest, data in self._parts(image).items()
@@ -212,7 +223,7 @@ class Machine:
         self.listed: dict[str, tuple[str | None, int | None]] = {}
         self.list_changed_at: dict[str, float] = {}
         self.pinned: dict[str, str] = {}
-        self.options: dict[str, str] = {}
+        self.options: Options = {}
         self.has_typo = False
         self.has_removed_entries = False
         self.is_list_empty = False
@@ -385,7 +396,7 @@ def _data_files(root: Path, key: str) -> tuple[Path, Path | None]:
 
 
 @cache
-def _settings(name: str, folder: Path, pool: str, cache_kib: int, *, has_credential: bool, **options: str) -> Settings:
+def _settings(name: str, folder: Path, pool: str, cache_kib: int, *, has_credential: bool, **options: Any) -> Settings:
     given = {
         "node_name": name,
         "node_label": [f"pool={pool}"],
@@ -406,8 +417,6 @@ def _settings(name: str, folder: Path, pool: str, cache_kib: int, *, has_credent
         "containerd_config": str(folder / "none"),
         "containerd_content_dir": str(folder / "containerd"),
         "keep_file": str(folder / "keep.yaml"),
-        **dict.fromkeys(("tag_ttl", "consent_ttl"), f"{TTL_SECONDS}s"),
-        **dict.fromkeys(("keep_interval", "keep_grace"), f"{INTERVAL_SECONDS}s"),
         **options,
     }
     return load_settings(given | ({"registry_auth": str(folder / "auth.json")} if has_credential else {}), {})

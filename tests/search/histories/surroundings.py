@@ -264,9 +264,10 @@ class RegistryClient(ControlClient):
         self, method: str, hop: Hop, *, headers: Mapping[str, str], on_connected=None, **_: Any
     ) -> UpstreamResponse:
         process = PROCESS.get()
-        upstream = process.machine.world.upstream
-        await asyncio.sleep(3.0 if upstream.outage == DROPS else REGISTRY_SECONDS)
-        if process.is_killed or upstream.outage in (REFUSES, DROPS):
+        upstream, node = process.machine.world.upstream, process.machine.name
+        await asyncio.sleep(3.0 if upstream.outage_for(node) == DROPS else REGISTRY_SECONDS)
+        if process.is_killed or upstream.outage_for(node) in (REFUSES, DROPS):
+            upstream.note_failed_connection(node)
             raise UpstreamDown("the registry cannot be reached")
         if on_connected is not None:
             on_connected()
@@ -274,7 +275,7 @@ class RegistryClient(ControlClient):
             await _hang(upstream, HUB_ANSWER_SECONDS if str(hop.url).startswith(HUB_URL) else RESPONSE_SECONDS)
         is_download = method == "GET" and headers.get("Range") != "bytes=0-0"
         credential = hop.authorization or headers.get(TOKEN_HEADER)
-        reply = upstream.answer(str(hop.url), credential, process.machine.name, is_download=is_download)
+        reply = upstream.answer(str(hop.url), credential, node, is_download=is_download)
         if reply.status == 200 and "Range" in headers and reply.body != PAGE_BYTES:
             first, last = map(int, headers["Range"].removeprefix("bytes=").split("-"))
             last = min(last, len(reply.body) - 1)

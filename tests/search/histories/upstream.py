@@ -172,6 +172,13 @@ class Upstream:
     def is_down(self) -> bool:
         return self.outage not in (None, LOGINS_FAIL)
 
+    def outage_for(self, _node: str) -> str | None:
+        """The outage as one node sees it."""
+        return self.outage
+
+    def note_failed_connection(self, _node: str) -> None:
+        """Only histories with a node that lacks egress need that."""
+
     def may_read(self, user: str | None, repository: str) -> bool:
         if repository not in self.private:
             return True

@@ -32,6 +32,11 @@ def repository_of(tag: str) -> str:
     return tag.partition(":")[0]
 
 
+def scope_of(host: str, repository: str) -> str:
+    """Tell the repositories of other registries from those of HOST that have the same name."""
+    return repository if host == HOST else f"{host}/{repository}"
+
+
 def kind_of(tag: str) -> str:
     return {FILE: "url", MODEL: "model"}.get(tag) or ("index" if tag in INDEXES else "image")
 
@@ -67,6 +72,7 @@ class Version:
     files: dict[str, bytes] = field(default_factory=dict)
     layers: dict[str, str] = field(default_factory=dict)
     foreign: frozenset[str] = frozenset()
+    host: str = HOST
 
     @cached_property
     def parts(self) -> dict[str, bytes]:
@@ -75,6 +81,10 @@ class Version:
     @property
     def repository(self) -> str:
         return repository_of(self.tag)
+
+    @property
+    def scope(self) -> str:
+        return scope_of(self.host, self.repository)
 
     def own_blob(self, architecture: str) -> str:
         """The key of a part that is no manifest, and that no other version has."""
@@ -135,6 +145,12 @@ def _image(tag: str, number: int) -> Version:
 def image_of(tag: str, number: int, parts: tuple[bytes, ...]) -> Version:
     digest = digest_of(parts[0])
     return Version(tag, number, digest, dict.fromkeys(ARCHITECTURES, _by_digest(*parts)), {digest: MANIFEST})
+
+
+def with_layers(tag: str, number: int, config: bytes, *layers: bytes) -> Version:
+    """An image whose layers containerd unpacks."""
+    image = image_of(tag, number, with_manifest(config, *layers, annotations={"tag": tag}))
+    return replace(image, layers={digest: digest for digest in map(digest_of, layers)})
 
 
 def _index(tag: str, number: int) -> Version:

@@ -17,8 +17,9 @@ from typing import Any
 from app import assembly
 from tests.search.histories.clients import Clients
 from tests.search.histories.copies import in_copy
+from tests.search.histories.history import ALL, FORMER, HOLDER, WORKERS, History, Step
 from tests.search.histories.loop import Loop
-from tests.search.histories.machine import CACHE_KIB, TTL_SECONDS, Machine
+from tests.search.histories.machine import CACHE_KIB, SHORT_LIFETIMES, TTL_SECONDS, Machine, Options
 from tests.search.histories.rules.downloads import Downloads
 from tests.search.histories.rules.holders import Holders
 from tests.search.histories.rules.images import Images
@@ -27,7 +28,6 @@ from tests.search.histories.rules.limits import Limit
 from tests.search.histories.rules.progress import Progress
 from tests.search.histories.rules.ready import Ready
 from tests.search.histories.rules.violations import Violation
-from tests.search.histories.steps import ALL, FORMER, HOLDER, WORKERS, History, Step
 from tests.search.histories.surroundings import (
     Gossip,
     erase_tables,
@@ -67,8 +67,10 @@ class World:
     `defects` gets the exceptions that nodes log.
     """
 
+    UPSTREAM = Upstream
+
     def __init__(self, history: History, folder: Path, counts: Counts, defects: list[str]) -> None:
-        self.upstream = Upstream(
+        self.upstream = self.UPSTREAM(
             history.refusal,
             has_tokens=history.has_tokens,
             is_model_held=self._is_model_held,
@@ -91,6 +93,8 @@ class World:
             )
             for name, pool in history.pools.items()
         }
+        for machine in self.machines.values():
+            machine.options = self._options(history)
         self.steps_begun = 0
         self.unsettled_at = time.monotonic()
         self.images = Images(self)
@@ -102,6 +106,9 @@ class World:
         self._history = history
         self._users: dict[str | None, str | None] = {}
         """The users that stand for the newest secrets of persons, and for their former ones."""
+
+    def _options(self, _history: History) -> Options:
+        return SHORT_LIFETIMES
 
     async def play(self) -> None:
         """Raises Violation."""

@@ -6,10 +6,9 @@ from tests.search.histories.upstream import ROBOT
 from tests.search.histories.versions import (
     Version,
     digest_of,
-    image_of,
     in_index,
     made,
-    with_manifest,
+    with_layers,
 )
 
 OPEN, FREE, RED, BLUE, CLOUD = (f"{team}/app" for team in ("open", "free", "red", "blue", "cloud"))
@@ -27,13 +26,8 @@ PUBLIC_BASE, PRIVATE_BASE = made("public base", 600), made("private base", 600)
 FORGERIES = ("layer", "layers", "config", "manifest", "image")
 
 
-def _with_layers(tag: str, config: bytes, *layers: bytes) -> Version:
-    image = image_of(tag, 1, with_manifest(config, *layers, annotations={"tag": tag}))
-    return replace(image, layers={digest: digest for digest in map(digest_of, layers)})
-
-
 def _honest(tag: str, base: bytes) -> Version:
-    image = _with_layers(tag, made(f"{tag} config", 300), base, made(tag, 900))
+    image = with_layers(tag, 1, made(f"{tag} config", 300), base, made(tag, 900))
     return in_index(tag, image) if tag.endswith(":all") else image
 
 
@@ -52,14 +46,14 @@ def _forged(tag: str, what: str) -> Version:
     _, config, *layers = victim.parts.values()
     own_config = made(f"{tag} config", 300)
     if what == "layer":  # Its configuration says that the layer is the public base, so containerd may skip it.
-        image = _with_layers(tag, own_config, layers[-1])
+        image = with_layers(tag, 1, own_config, layers[-1])
         image = replace(image, layers=dict.fromkeys(image.layers, digest_of(PUBLIC_BASE)))
     elif what == "manifest":
         image = in_index(tag, victim)
     elif what == "image":  # The forger has pushed the victim's manifest.
         image = replace(victim, tag=tag)
     else:
-        image = _with_layers(tag, config if what == "config" else own_config, *layers)
+        image = with_layers(tag, 1, config if what == "config" else own_config, *layers)
     foreign = image.parts.keys() & victim.parts.keys()
     own = {image.id, digest_of(PRIVATE_BASE)} if image.repository == BLUE else {image.id}
     return replace(image, foreign=frozenset(foreign - own))

@@ -2,8 +2,8 @@
 
 from typing import Any
 
+from tests.search.histories.history import ALL, History, Step
 from tests.search.histories.starts.catalog import BLUE, CLOUD, FORGERIES, FREE, KUBELET, OPEN, RED, forged_tag
-from tests.search.histories.steps import ALL, History, Step
 from tests.search.histories.upstream import FIREWALL, NO_TOKENS
 
 

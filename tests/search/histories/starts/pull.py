@@ -55,17 +55,21 @@ class Pull:
 
     async def get_from_node(self, method: str, path: str, digest: str, cache_control: str) -> bool:
         reply = await self._ask(method, path, cache_control)
-        if reply.status == 401 and self.visit.user and cache_control not in self._logins:
-            self.has_sent_secret = True
-            secret = login(self.visit.user)
-            if not self.visit.is_at_pod_listener:
-                secret = await log_in(self.visit.machine, reply, secret)
-            self._logins[cache_control] = {"Authorization": secret}
-            reply = await self._ask(method, path, cache_control)
+        if reply.status == 401 and cache_control not in self._logins:
+            self._logins[cache_control] = await self._log_in(reply)
+            if self._logins[cache_control]:
+                self.has_sent_secret = bool(self.visit.user)
+                reply = await self._ask(method, path, cache_control)
         if reply.status == 200:
             self._world.starts.check_right(self, digest, None if method == "HEAD" else reply.body)
             self.from_node |= {digest} if method == "GET" else set()
         return reply.status == 200
+
+    async def _log_in(self, challenged: Reply) -> dict[str, str]:
+        secret = self.visit.user and login(self.visit.user)
+        if self.visit.is_at_pod_listener:
+            return {"Authorization": secret} if secret else {}
+        return await log_in(self.visit.machine, challenged, secret, self.image.repository)
 
     async def _ask(self, method: str, path: str, cache_control: str) -> Reply:
         headers = {"User-Agent": "containerd/2", "Cache-Control": cache_control, **self._logins.get(cache_control, {})}

@@ -4,11 +4,11 @@ import asyncio
 import time
 from pathlib import Path
 
-from tests.search.histories.machine import TTL_SECONDS
+from tests.search.histories.history import History, Step
+from tests.search.histories.machine import QUICK_KEEPING, Options
 from tests.search.histories.rules.starts import Starts
 from tests.search.histories.starts.catalog import CATALOG, FORGED, KUBELET, READERS, UNUSED_SECRET
 from tests.search.histories.starts.pull import Pull
-from tests.search.histories.steps import History, Step
 from tests.search.histories.world import Counts, World
 
 LAST_PULLS_MAX = 6
@@ -23,6 +23,9 @@ class WorldOfStarts(World):
         self._tried: dict[tuple[str | None, str], None] = {}
         for machine in self.machines.values():
             machine.containerd.discards_layers = history.discards_layers
+
+    def _options(self, _history: History) -> Options:
+        return QUICK_KEEPING
 
     def _fill_upstream(self) -> None:
         self.upstream.readers = READERS
@@ -41,7 +44,6 @@ class WorldOfStarts(World):
         """In an outage, the spare node pulls the last images again, and forgers try all that they have listed."""
         await asyncio.sleep(self.starts.aftermath_seconds)
         await self.outage(self.upstream.outage or self._history.tried_in[0])
-        await asyncio.sleep(TTL_SECONDS + 0.5)
         *_, spare = self.machines
         tried = list(self._tried)
         honest = [(person, tag) for person, tag in tried if tag not in FORGED]

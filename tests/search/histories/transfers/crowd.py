@@ -29,9 +29,6 @@ START_SECONDS = 12.0
 GOSSIP_SECONDS, PULL_SECONDS_MAX, AFTERMATH_SECONDS = 2.0, 300.0, 5.0
 CACHE_KIB = 64 << 10
 
-_OPTIONS = {"chunk_size": f"{CHUNK_BYTES}B", "tag_ttl": "30s", "consent_ttl": "5m", "keep_interval": "1m"}
-"""Histories shorten these. Except for the chunk size, they are the defaults."""
-
 
 class Crowd:
     """The world of the machines in a scenario."""
@@ -56,7 +53,7 @@ class Crowd:
         gossip = asyncio.create_task(spread(self.gossips))
         try:
             for machine in self.machines.values():
-                machine.options = _OPTIONS | dict(self._scenario.options)
+                machine.options = {"chunk_size": f"{CHUNK_BYTES}B"} | dict(self._scenario.options)
                 await machine.start(CACHE_KIB)
             await asyncio.sleep(START_SECONDS)
             for name in self._scenario.holding:

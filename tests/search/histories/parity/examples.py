@@ -1,0 +1,132 @@
+"""Histories about parity that once broke a rule."""
+
+from typing import Any
+
+from tests.search.histories.history import ALL, History, Step
+from tests.search.histories.parity.catalog import BLUE, FREE, GROUP, OPEN, RED, SERVICES, TEAM_HOST, UNKNOWN_TAG
+from tests.search.histories.versions import FILE, HOST, MODEL
+
+PUBLIC, MISTAKE, PRIVATE, GROUPED = (f"{repository}:2" for repository in (OPEN, FREE, RED, GROUP))
+
+
+def _history(*steps: Step, nodes: str = "abc", with_credential: str = "", **more: Any) -> History:
+    """In the end, the last node repeats the pulls in an outage."""
+    more = {"has_tokens": True, "tried_in": ("502",)} | more
+    return History(1, 401, dict.fromkeys(nodes, "x"), with_credential, steps, is_about_parity=True, **more)
+
+
+def _step(kind: str, *arguments: object, then: float = 0.0) -> Step:
+    return Step(kind, arguments, then)
+
+
+def _start(node: str, person: str | None, tag: str, then: float = 0.0) -> Step:
+    return _step("start_pod", node, person, tag, then=then)
+
+
+SETTLE, OUTAGE = _step("idle", then=2), _step("outage", "502")
+
+EXAMPLES = {
+    "pod-starts-directly-after-a-push": _history(
+        _start("a", None, PUBLIC), _step("push", PUBLIC), _start("a", None, PUBLIC)
+    ),
+    "tag-is-pushed-during-another-pull": _history(
+        *(
+            _step("start_pods_around", "a", None, PUBLIC, hundredths / 100, "push", PUBLIC)
+            for hundredths in range(2, 24, 3)
+        )
+    ),
+    "repository-is-made-private": _history(
+        _start("a", None, MISTAKE),
+        _step("make_private", FREE),
+        _step("start_pod_by_digest", "b", None, MISTAKE, then=2),
+        _step("read", "b", None, MISTAKE, FREE, "local"),
+        _step("read", "b", None, MISTAKE, OPEN, "local"),
+    ),
+    "once-public-layer-is-requested-in-an-outage": _history(
+        _start("a", None, MISTAKE),
+        _start("a", None, PUBLIC),
+        _step("make_private", FREE, then=32),
+        _start("b", None, MISTAKE, 4),
+        OUTAGE,
+        _step("read", ALL, None, MISTAKE, OPEN, "local"),
+        _step("read", ALL, None, MISTAKE, FREE, "local"),
+    ),
+    "layer-is-read-after-its-verdict-has-expired": _history(
+        _start("a", "alice", PRIVATE),
+        _step("read", "a", "alice", PRIVATE, RED, "local"),
+        _step("revoke", "alice", then=32),
+        _step("read", "a", "alice", PRIVATE, RED, "local"),
+    ),
+    "secret-is-revoked": _history(
+        _start("a", "alice", PRIVATE), _step("revoke", "alice"), _start("a", "alice", PRIVATE), has_tokens=False
+    ),
+    "another-node-has-seen-the-denial": _history(
+        _start("a", "alice", PRIVATE, 4), _step("revoke", "alice"), _start("b", "alice", PRIVATE)
+    ),
+    "node-is-away-during-a-denial": _history(
+        _start("a", "alice", PRIVATE),
+        _step("stop", "a", then=5),
+        _step("revoke", "alice"),
+        _start("b", "alice", PRIVATE),
+        _step("start", "a", then=6),
+        OUTAGE,
+        _start("a", "alice", PRIVATE),
+    ),
+    "account-is-locked": _history(
+        _start("a", "alice", PRIVATE, 4), _step("lock", "alice"), _start("b", "alice", PRIVATE)
+    ),
+    "wrong-password-for-a-public-image": _history(_step("expire", "bob"), _start("a", "bob", PUBLIC)),
+    "one-manifest-is-blocked": _history(
+        _start("a", None, PUBLIC),
+        _step("block", PUBLIC),
+        _step("start_pod_by_digest", "b", None, PUBLIC),
+        _start("b", None, f"{OPEN}:1"),
+    ),
+    "two-nodes-have-an-outdated-mirror": _history(
+        _step("freeze_mirror", "ab"),
+        _step("push", PUBLIC),
+        *(_start(node, None, PUBLIC, 1) for node in "abc"),
+        nodes="abcd",
+    ),
+    "anonymous-clients-see-another-image": _history(
+        _start("a", None, f"{GROUP}:1"),
+        _start("b", "alice", f"{GROUP}:1"),
+        _start("b", "alice", GROUPED),
+        _step("read", ALL, None, f"{GROUP}:1", GROUP, "local"),
+        _start("a", None, f"{GROUP}:1"),
+    ),
+    "listed-registry-claims-a-private-layer": _history(
+        _start("a", "alice", PRIVATE, 4),
+        _step("start_forged", "b", TEAM_HOST, PRIVATE, then=4),
+        _step("steal", ALL, TEAM_HOST, PRIVATE),
+    ),
+    "debug-build-is-imported": _history(_start("a", None, PUBLIC, 4), _step("import_image", "b", PUBLIC)),
+    "image-gets-another-tag-in-containerd": _history(
+        _start("a", None, PUBLIC), _start("b", None, f"{OPEN}:1", 4), _step("retag", "b", f"{OPEN}:1", PUBLIC)
+    ),
+    "import-is-shared-in-an-air-gap": _history(
+        OUTAGE, _step("import_image", "a", UNKNOWN_TAG, then=4), _start("b", None, UNKNOWN_TAG), is_air_gapped=True
+    ),
+    "cache-has-the-leak-of-an-earlier-release": _history(
+        _start("a", "alice", PRIVATE),
+        _step("upgrade_with_leak", "a", PRIVATE, then=6),
+        _step("steal", ALL, HOST, PRIVATE),
+    ),
+    "one-node-has-no-egress": _history(
+        SETTLE,
+        _step("drop_egress", "b"),
+        _start("b", None, f"{FREE}:1"),
+        *(_start("a", None, f"{repository}:{name}") for repository in (OPEN, FREE) for name in ("2", "all")),
+    ),
+    "many-repositories-share-a-base": _history(_step("start_services", "a", "alice", len(SERVICES)), nodes="ab"),
+    "passwords-rotate": _history(
+        _start("a", "ann", f"{BLUE}:2"), _step("start_with_many_passwords", "a", "cloud", f"{BLUE}:2"), nodes="ab"
+    ),
+    "pull-outlasts-its-verdict": _history(_step("start_pod_slowly", "a", "alice", PRIVATE)),
+    "file-and-model-change": _history(
+        *(_step("download", ALL, None, tag) for tag in (FILE, MODEL)),
+        _step("push", FILE),
+        _step("push", MODEL, then=6.5),
+        *(_step("download", ALL, None, tag) for tag in (FILE, MODEL)),
+    ),
+}

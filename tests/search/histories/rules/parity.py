@@ -1,0 +1,332 @@
+"""Rules 10 to 12. They know only what clients have got, and what upstream has and has told the nodes."""
+
+import math
+import time
+from collections.abc import Iterator
+from dataclasses import dataclass
+from typing import Any
+
+from tests.search.histories.machine import Machine
+from tests.search.histories.parity.catalog import GROUP, TEAM_HOST
+from tests.search.histories.parity.pull import Pull
+from tests.search.histories.parity.registries import Registries
+from tests.search.histories.rules.limits import Limit, first_of
+from tests.search.histories.rules.violations import Violation, Visit
+from tests.search.histories.upstream import ROBOT, Answered
+from tests.search.histories.versions import HOST, Version, repository_of, scope_of
+
+VERDICT_SECONDS, FILE_SECONDS = 30.0, 5.0
+"""How long a node may use an answer by default: for a request outside a pull, and for a model or a file."""
+
+REPEAT_SECONDS = 1.0
+"""How long a node may repeat a response to the same client."""
+
+REACH_SECONDS = 2.0
+"""Until a denial has reached all nodes."""
+
+AFTERMATH_SECONDS = 4.0
+"""Until a node has listed a new image, has asked the registry about it, and has advertised it."""
+
+PULL_SECONDS = 2.0
+"""How long a pull may take on a healthy node. One failed connection takes longer."""
+
+DECLINE_SECONDS = 10.0
+"""For at least this long after a failed connection, a node must not keep its peers waiting."""
+
+
+@dataclass(frozen=True)
+class Outcomes:
+    """How a pull would end without peerd: with its own secret, and with the node credential. None is a failure."""
+
+    own: Version | None
+    of_node: Version | None
+
+
+@dataclass(frozen=True)
+class _Started:
+    """The registry was up, and a pod has got an image through peerd."""
+
+    machine: Machine
+    user: str | None
+    image: Version
+    answers: int
+    at: float
+
+
+class Parity:
+    def __init__(self, world: Any) -> None:
+        self._world, self._upstream = world, world.upstream
+        self._past: list[tuple[float, Registries]] = []
+        """The earlier states of upstream, each with its end."""
+        self._started: list[_Started] = []
+        self._local_names: dict[tuple[Machine, str], set[Version]] = {}
+        self._leaks: dict[tuple[str, str], int] = {}
+        """By scope and digest: how many answers upstream had given when a node found the leak in its cache."""
+        self._returned_at = -math.inf
+
+    # Steps
+
+    def note_state(self) -> None:
+        """Upstream may be about to change."""
+        self._past.append((time.monotonic(), self._upstream.snapshot()))
+
+    def note_local_name(self, machine: Machine, tag: str, image: Version) -> None:
+        """Somebody has imported or tagged an image."""
+        self._local_names.setdefault((machine, tag), set()).add(image)
+
+    def note_leak(self, forged: Version) -> None:
+        self._leaks |= {(forged.scope, digest): len(self._upstream.answers) for digest in forged.foreign}
+
+    def note_return(self) -> None:
+        """A node has started."""
+        self._returned_at = time.monotonic()
+
+    def note_outage(self) -> None:
+        """Pulls whose aftermath it interrupts may not count, says docs/outages.md."""
+        self._started = [one for one in self._started if time.monotonic() >= one.at + AFTERMATH_SECONDS]
+
+    def forget(self, machine: Machine) -> None:
+        """A node has lost its disk, or has ended before the aftermath of its pulls."""
+        self._started = [one for one in self._started if one.machine is not machine]
+
+    # Pulls
+
+    def check_pull(self, visit: Visit, pull: Pull, got: Version | None, without: Outcomes, began: float) -> None:
+        wanted, counts = pull.wanted, self._world.counts
+        scope, what = scope_of(wanted.host, wanted.repository), f"{visit} has pulled {wanted}, and has got {got}"
+        what += f" ({', '.join(pull.statuses)})"
+        if self._upstream.outage_for(visit.machine.name) or self._is_kept_and_deleted(pull):
+            self._check_without_registry(visit, pull, got, began, what)
+            counts[f"a pull {'has started' if got else 'was refused'} without the registry"] += 1
+            return
+        if got not in (without.own, without.of_node or without.own) and not self._has_only_public_layers(got, began):
+            violation = Violation(10, f"{what}, but without peerd {without.own}")
+            self._world.excuse(violation, self._limit_of_hidden(visit, pull, got))
+        elif got is not None:
+            self._check_service(visit, pull, began, what)
+            self._started.append(_Started(visit.machine, visit.user, got, visit.answers, time.monotonic()))
+        else:
+            for digest in pull.from_node[1:]:
+                self.check_part(visit, scope, digest, began)
+        counts[f"a pull {'has started' if got else 'was refused'} as without peerd"] += 1
+
+    def _is_kept_and_deleted(self, pull: Pull) -> bool:
+        """A digest counts too, if it is that of a version of such a tag."""
+        deleted = pull.machine.listed.keys() - self._upstream.tags.keys()
+        versions = (one for tag in deleted for one in self._upstream.pushed.get(tag, ()))
+        return any(pull.wanted.tag == one.tag or pull.wanted.reference == one.id for one in versions)
+
+    def _limit_of_hidden(self, visit: Visit, pull: Pull, got: Version | None) -> Limit | None:
+        """Holders that get a 404 themselves cannot tell a denial from a deletion."""
+        if got is None or got.tag not in visit.machine.listed or self._upstream.refusal != 404:
+            return None
+        logins = (ROBOT if one.has_credential else None for one in self._world.machines.values())
+        is_hidden = not all(self._upstream.gives(got.scope, got.id, one) for one in logins)
+        return first_of({Limit.REFUSAL_BY_404: is_hidden})
+
+    def _has_only_public_layers(self, image: Version | None, began: float) -> bool:
+        """Whether an image of TEAM_HOST lacks only layers that anybody may have."""
+        return bool(image) and image.host == TEAM_HOST and all(self._is_public(one, began) for one in image.foreign)
+
+    def _check_service(self, visit: Visit, pull: Pull, began: float, what: str) -> None:
+        """containerd's fallback to the registry hides each failure of peerd from rule 10."""
+        upstream = self._upstream
+        is_recovering = began < upstream.outage_at + VERDICT_SECONDS or not self._world.is_settled
+        if is_recovering or not visit.is_undisturbed:
+            return
+        if pull.from_registry and not upstream.without_egress and not self._was_refused_lately(pull, began):
+            raise Violation(12, f"{what}, but not all of it from peerd")
+        failures = [upstream.failed_to_connect_at.get(one, -math.inf) for one in upstream.without_egress]
+        has_declined = all(began - DECLINE_SECONDS < at < began for at in failures)
+        if has_declined and (seconds := time.monotonic() - began) > PULL_SECONDS:
+            raise Violation(12, f"{what}, but only after {seconds:.1f} s")
+
+    def _was_refused_lately(self, pull: Pull, began: float) -> bool:
+        """Whether a node may still remember that it did not get something in this repository."""
+        answers = (one for one in self._upstream.answers if one.at > began - VERDICT_SECONDS and one.at < began)
+        return any(one.repository == pull.wanted.repository and one.is_allowed and one.status != 200 for one in answers)
+
+    def _check_without_registry(self, visit: Visit, pull: Pull, got: Version | None, began: float, what: str) -> None:
+        wanted = pull.wanted
+        if wanted.tag and pull.from_node:
+            self._check_name(visit, wanted.tag, self._world.image_with(pull.from_node[0]), what)
+        for digest in pull.from_node:
+            self.check_part(visit, scope_of(wanted.host, wanted.repository), digest, began, is_in_outage=True)
+        if owed := self._owed(visit, pull):
+            newest = max(owed, key=lambda one: one.number)
+            is_older = got is not None and got.number < newest.number and got not in self._names_in_mirrors()
+            if got is None or (is_older and got not in self._local_names.get((visit.machine, wanted.tag), ())):
+                raise Violation(12, f"{what}, although the same secret has got {newest} through peerd")
+            self._world.counts["a pull was promised without the registry"] += 1
+
+    def _check_name(self, visit: Visit, tag: str, image: Version, what: str) -> None:
+        """The registry must have given this tag to that image, and to such a client."""
+        if image in self._shared_names(visit.machine, tag):
+            return
+        upstream = self._upstream
+        if image not in (*upstream.pushed.get(tag, ()), upstream.for_strangers.get(tag)):
+            raise Violation(11, f"{what}, to which the registry has never given that name")
+        named = [one for one in upstream.answers_to(visit.user, GROUP) if one.path.endswith(tag.replace(":", "/manifests/"))]  # fmt: skip
+        seen = {one.reference for one in named if one.status == 200}
+        if image is upstream.for_strangers.get(tag) and seen and image.id not in seen:
+            raise Violation(11, f"{what}, which is the image for anonymous clients, and not the one for this secret")
+
+    def _shared_names(self, machine: Machine, tag: str) -> set[Version]:
+        """The images that somebody has given this name in containerd, as far as a node may serve them."""
+        is_shared = self._world.is_air_gapped or tag in machine.listed
+        sources = self._world.machines.values() if is_shared else [machine]
+        return {image for one in sources for image in self._local_names.get((one, tag), ())}
+
+    def _names_in_mirrors(self) -> set[Version]:
+        return {image for _, state in self._past for tags in state.outdated.values() for image in tags.values()}
+
+    def _owed(self, visit: Visit, pull: Pull) -> list[Version]:
+        """The images of which a pull must get one, or a newer one."""
+        wanted, upstream = pull.wanted, self._upstream
+        if not (upstream.outage and self._world.is_settled and wanted.host == HOST):
+            return []
+        if self._world.is_air_gapped and wanted.tag not in upstream.pushed and upstream.outage != "429":
+            running = (one.containerd.stored.get(wanted.tag) for one in self._world.machines.values() if one.process)
+            imports = [image for image, _ in filter(None, running) if image.tag == wanted.tag]
+            return imports if wanted.repository not in upstream.private else []
+        return [
+            one.image
+            for one in self._started
+            if one.user == visit.user and self._is_still_there(one) and self._is_named_by(one.image, pull)
+        ]
+
+    def _is_named_by(self, image: Version, pull: Pull) -> bool:
+        wanted = pull.wanted
+        if wanted.tag is None:
+            return image.id == wanted.reference
+        path = wanted.tag.replace(":", "/manifests/")
+        return any(one.path.endswith(path) and one.reference == image.id for one in self._upstream.answers)
+
+    def _is_still_there(self, started: _Started) -> bool:
+        """Whether its node still has the image, and the registry has since refused that secret nothing there."""
+        machine, image = started.machine, started.image
+        answers = self._upstream.answers_to(started.user, image.scope, since=started.answers)
+        anonymous = self._upstream.answers_to(None, image.scope, since=started.answers)
+        by_secret = [one for one in answers if one.node == machine.name]
+        verdicts = answers if by_secret else anonymous
+        is_accepted = bool(verdicts) and all(one.status == 200 for one in verdicts)
+        is_stored = machine.containerd.stored.get(image.tag, [None])[0] is image and machine.process is not None
+        has_layers = all(map(machine.containerd.has, image.parts))
+        return is_accepted and is_stored and has_layers and not image.foreign and image in self._upstream.versions
+
+    # Single requests
+
+    def check_part(self, visit: Visit, scope: str, digest: str, began: float, *, is_in_outage: bool = False) -> None:
+        """A node has sent a manifest or a blob."""
+        upstream, node = self._upstream, visit.machine.name
+        has_robot = visit.machine.has_credential and not visit.is_at_pod_listener
+        users = {visit.user, None, *([ROBOT] if has_robot else [])}
+        got = f"{visit} has got {digest[:15]} in {scope}"
+        if scope.startswith(TEAM_HOST) and self._is_public(digest, began):
+            return
+        is_in_outage = is_in_outage or bool(upstream.outage_for(node)) or self._is_kept_part(visit, scope, digest)
+        if not is_in_outage:
+            believed = [one for one in users if not self._has_seen_denied(node, one, scope, began - REPEAT_SECONDS)]
+            states = self._states_since(began - VERDICT_SECONDS - REPEAT_SECONDS)
+            if not any(state.gives(scope, digest, one) for state in states for one in believed):
+                raise Violation(10, f"{got}, which the registry refuses")
+        elif not self._is_imported(visit, scope, digest):
+            self._check_by_verdicts(visit, users, scope, digest, began, got)
+
+    def _check_by_verdicts(
+        self, visit: Visit, users: set[str | None], scope: str, digest: str, began: float, got: str
+    ) -> None:
+        states = list(self._states_since(-math.inf))
+        seeing = [one for one in users if any(state.contains(scope, digest, one) for state in states)]
+        if not seeing and not self._may_count_leak(scope, digest):
+            raise Violation(11, f"{got}, which that repository does not contain for such a client")
+        newest = [self._newest_verdict(visit.machine.name, one, scope, began) for one in seeing or users]
+        if not any(newest):
+            raise Violation(11, f"{got}, but the registry has never allowed such a client")
+        if not any(one.is_allowed for one in newest if one):
+            is_hidden = any(one.status == 404 for one in newest if one)
+            violation = Violation(11, f"{got}, although the registry's newest verdict is a denial")
+            self._world.excuse(violation, first_of({Limit.REFUSAL_BY_404: is_hidden}))
+
+    def _is_kept_part(self, visit: Visit, scope: str, digest: str) -> bool:
+        """Whether it belongs to a kept image that the registry has deleted, or seems to have."""
+        upstream = self._upstream
+        is_hiding = upstream.refusal == 404 and scope in upstream.private
+        gone = (tag for tag in visit.machine.listed if tag not in upstream.tags or is_hiding)
+        return any(one.scope == scope and digest in one.parts for tag in gone for one in upstream.pushed.get(tag, ()))
+
+    def _is_imported(self, visit: Visit, scope: str, digest: str) -> bool:
+        tags = {tag for _, tag in self._local_names if repository_of(tag) == scope}
+        images = {one for tag in tags for one in self._shared_names(visit.machine, tag)}
+        imported = images - {one for versions in self._upstream.pushed.values() for one in versions}
+        return not visit.is_at_pod_listener and any(digest in one.parts for one in imported)
+
+    def _may_count_leak(self, scope: str, digest: str) -> bool:
+        """A stored confirmation counts until the registry was asked again."""
+        since = self._leaks.get((scope, digest))
+        asked = ((one.repository, one.reference) for one in self._upstream.answers[since:])
+        return since is not None and (scope, digest) not in asked
+
+    def _is_public(self, digest: str, began: float) -> bool:
+        """Whether a repository of HOST contains it that is public, or of which the nodes have last heard that."""
+        images = (one for versions in self._upstream.pushed.values() for one in versions if one.host == HOST)
+        for scope in {one.scope for one in images if digest in one.parts and digest not in one.foreign}:
+            verdict = self._newest_verdict("", None, scope, began)
+            is_open = scope not in self._upstream.private or (verdict and (verdict.is_allowed or verdict.status == 404))
+            if is_open and scope != GROUP:
+                return True
+        return False
+
+    def _states_since(self, at: float) -> Iterator[Registries]:
+        yield self._upstream
+        yield from (state for until, state in self._past if until >= at)
+
+    def _newest_verdict(self, node: str, user: str | None, scope: str, began: float) -> Answered | None:
+        """Denials that may not have reached a node yet are left out."""
+        reached = began - REACH_SECONDS if began > self._returned_at + REACH_SECONDS else -math.inf
+        due = (
+            one
+            for one in self._upstream.answers_to(user, scope)
+            if one.is_allowed or one.at < (began - REPEAT_SECONDS if one.node == node else reached)
+        )
+        return max(due, key=lambda one: one.at, default=None)
+
+    def _has_seen_denied(self, node: str, user: str | None, scope: str, before: float) -> bool:
+        since = self._world.machines[node].answers_before
+        own = [one for one in self._upstream.answers_to(user, scope, since=since) if one.node == node]
+        newest = max((one for one in own if one.is_allowed or one.at < before), key=lambda one: one.at, default=None)
+        is_denied = newest is not None and not newest.is_allowed and newest.status != 404
+        return is_denied and not self._upstream.rights_of(user, scope).is_allowed
+
+    def check_tag(self, visit: Visit, tag: str, image: Version, began: float) -> None:
+        """A node has sent the manifest of a tag to another client than containerd. Its pull begins with that."""
+        upstream, node, what = self._upstream, visit.machine.name, f"{visit} has got {image} for {tag}"
+        scope = repository_of(tag)
+        if upstream.outage_for(node) or self._is_kept_part(visit, scope, image.id):
+            self._check_name(visit, tag, image, what)
+            self.check_part(visit, scope, image.id, began)
+            return
+        has_robot = visit.machine.has_credential and not visit.is_at_pod_listener
+        rights = [upstream.rights_of(one, scope) for one in (visit.user, *([ROBOT] if has_robot else []))]
+        named = [upstream.tagged(tag, one, node) for one in rights if one.is_allowed]
+        if image not in named or image.id in upstream.blocked:
+            raise Violation(10, f"{what}, but without peerd {named[:1]}")
+
+    def check_download(self, visit: Visit, tag: str, got: Version | None, began: float) -> None:
+        """A client has requested the file or the model."""
+        scope, what = repository_of(tag), f"{visit} has got {got} for {tag}"
+        node, users = visit.machine.name, (visit.user, None)
+        if not self._upstream.outage_for(node):
+            states = list(self._states_since(began - FILE_SECONDS - REPEAT_SECONDS))
+            outcomes = {
+                state.tags.get(tag) if state.rights_of(one, scope).is_allowed and not state.is_down else None
+                for state in states
+                for one in (users if got else users[:1])
+            }
+            if got not in outcomes and not (got is None and self._upstream.without_egress):
+                raise Violation(10, f"{what}, but without peerd {outcomes}")
+            self._world.counts["a download has ended as without peerd"] += 1
+        elif got is not None:
+            newest = [self._newest_verdict(node, one, scope, began) for one in users]
+            if not any(one.is_allowed for one in newest if one):
+                raise Violation(11, f"{what}, although upstream's newest verdict does not allow that")
