@@ -21,6 +21,10 @@ SEEDS = range(SEED, SEED + sized(4, soak=100))
 
 FEW = [
     *ABOUT_STARTS,
+    "pod-starts-directly-after-a-push",
+    "repository-is-made-private",
+    "another-node-has-seen-the-denial",
+    "account-is-locked",
     "only-the-tag-is-refused",
     "pod-asks-for-what-the-node-may-read",
     "tokens-for-a-file-are-revoked",

@@ -57,7 +57,7 @@ class Registries(Upstream):
         blocked: the manifests that the registry refuses to everybody.
         outdated: for each node behind an outdated mirror, the tags as that mirror has them.
         without_egress: the nodes whose packets are dropped.
-        failed_to_connect_at: by node.
+        failed_connections: for each node, when they have failed.
         failed_logins: by user. Beyond FAILED_LOGINS_MAX, the account is locked, and its logins get 429.
     """
 
@@ -70,7 +70,7 @@ class Registries(Upstream):
         self.blocked: set[str] = set()
         self.outdated: dict[str, dict[str, Version]] = {}
         self.without_egress: set[str] = set()
-        self.failed_to_connect_at: dict[str, float] = {}
+        self.failed_connections: dict[str, list[float]] = {}
         self.failed_logins = Counter[str]()
         self._issued: dict[str, _Rights] = {}
 
@@ -85,7 +85,7 @@ class Registries(Upstream):
         return DROPS if node in self.without_egress else self.outage
 
     def note_failed_connection(self, node: str) -> None:
-        self.failed_to_connect_at[node] = time.monotonic()
+        self.failed_connections.setdefault(node, []).append(time.monotonic())
 
     def push(self, tag: str, *, keeps_weights: bool = False) -> None:
         if not is_image(tag):

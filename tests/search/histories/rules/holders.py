@@ -39,7 +39,7 @@ class Holders:
     def __init__(self, world: Any) -> None:
         self._world, self._upstream, self._machines = world, world.upstream, world.machines.values()
         self._said: list[_Said] = []
-        self._troubled_at = 0.0
+        self.troubled_at = 0.0
         self._ready_since: dict[tuple[Machine, str], float] = {}
 
     def note_grant(self, visit: Visit, repository: str, parts: Iterable[str] = ()) -> None:
@@ -78,10 +78,10 @@ class Holders:
         """Let all that is old enough reach the holders. It is called before and after each step."""
         now = time.monotonic()
         if any(one.is_cut_off or one.disk == "full" or one.is_list_empty for one in self._machines):
-            self._troubled_at = now
+            self.troubled_at = now
         ready = [(machine, version.tag) for machine in self._machines for version in machine.ready()]
         self._ready_since = {key: self._ready_since.get(key, now) for key in ready}
-        calm_since = max(self._troubled_at, self._world.unsettled_at)
+        calm_since = max(self.troubled_at, self._world.unsettled_at)
         for (machine, tag), ready_since in self._ready_since.items():
             for said in self._said:
                 is_due = now - max(calm_since, ready_since, said.at) >= REACH_SECONDS

@@ -8,6 +8,7 @@ from itertools import zip_longest
 from typing import Any
 
 from tests.search.histories.machine import TTL_SECONDS, Machine
+from tests.search.histories.rules.holders import REACH_SECONDS
 from tests.search.histories.rules.limits import Limit, first_of
 from tests.search.histories.rules.violations import Violation, Visit
 from tests.search.histories.upstream import PAGE, ROBOT, Answered, Reply, is_lasting
@@ -131,30 +132,36 @@ class Images:
         return image, request.reference
 
     def _check_right(self, request: Request, image: Version, digest: str) -> None:
+        """The anonymous client is a user like any other, and every client may act as that user."""
         visit, upstream, excuse = request.visit, self._upstream, self._world.excuse
         got = f"{visit} has got {request.reference} of {image}"
-        parts = {part for one in self._images(request.repository) if digest in one.parts for part in one.parts}
         given = [one for one in upstream.answers if one.status == 200 and one.repository == request.repository]
         has_robot = visit.machine.has_credential and not visit.is_at_pod_listener
-        users = {request.user, ROBOT if has_robot else None} & {one.user for one in given} - {None}
+        users = {None, request.user, ROBOT if has_robot else None} & {one.user for one in given}
         is_refused_now = request.repository in upstream.private and not users & upstream.users
-        if any(one.user is None and one.reference in parts for one in given):
-            if is_refused_now:
-                excuse(Violation(1, f"{got}, which is private now"), Limit.STAYS_PUBLIC)
-        elif not users:
+        if not users:
             raise Violation(1, f"{got} without ever being accepted")
-        elif all(self._is_still_refused(request, one, digest) for one in users):
+        if all(self._is_still_refused(request, one, digest) for one in users):
             excuse(Violation(2, f"{got} after that node's refusal"), self._limit_of_refusal(request, users, digest))
         elif all(self._world.holders.must_refuse(visit, one, image) for one in users):
             raise Violation(7, f"{got}, although a holder must know of the refusal")
         elif is_refused_now and visit.is_undisturbed:
+            if all(self._must_know_denial(one, request.repository) for one in users):
+                raise Violation(11, f"{got}, although the registry's newest verdict is a denial")
             excuse(Violation(2, f"{got}, which the registry refuses"), self._limit_of_revocation(request, users))
 
-    def _is_still_refused(self, request: Request, user: str, digest: str) -> bool:
+    def _must_know_denial(self, user: str | None, repository: str) -> bool:
+        """Whether the newest verdict is a 401 that has had the time to spread, in a cluster without trouble."""
+        newest = [one for one in self._upstream.answers_to(user, repository) if not one.is_download][-1:]
+        calm_since = max(self._world.unsettled_at, self._world.holders.troubled_at) + REACH_SECONDS
+        is_due = any(one.status == 401 and calm_since < one.at < time.monotonic() - REACH_SECONDS for one in newest)
+        return is_due and not any(one.has_lost_records for one in self._world.machines.values())
+
+    def _is_still_refused(self, request: Request, user: str | None, digest: str) -> bool:
         node = request.visit.machine.name
         return user in request.refused and self._is_refused(node, user, request.repository, digest)
 
-    def _limit_of_refusal(self, request: Request, users: set[str], digest: str) -> Limit | None:
+    def _limit_of_refusal(self, request: Request, users: set[str | None], digest: str) -> Limit | None:
         node, repository = request.visit.machine.name, request.repository
         refusals = [self._refusals[node, one, repository] for one in users]
         return first_of(
@@ -165,7 +172,7 @@ class Images:
             }
         )
 
-    def _limit_of_revocation(self, request: Request, users: set[str]) -> Limit | None:
+    def _limit_of_revocation(self, request: Request, users: set[str | None]) -> Limit | None:
         upstream, before = self._upstream, time.monotonic() - TTL_SECONDS - 2
         closed_at = upstream.closed_at.get(request.repository, -math.inf)
         return first_of(

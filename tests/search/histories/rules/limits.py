@@ -19,7 +19,6 @@ class Limit(Enum):
 
     # A client has got what upstream refuses
 
-    STAYS_PUBLIC = SECURITY, "blobs that peerd saw while the repository was public stay readable for every client"
     PUBLIC_UNTIL_REFUSED = ACCESS, "Every client, unless upstream has denied an anonymous request for it since"
     CONSENT_TTL = SECURITY, "A revoked credential works for up to `--consent-ttl` and one second longer."
     UNSEEN_REFUSAL = SECURITY, "it works on nodes that have not seen it denied"

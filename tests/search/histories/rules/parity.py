@@ -132,13 +132,13 @@ class Parity:
         """containerd's fallback to the registry hides each failure of peerd from rule 10."""
         upstream = self._upstream
         is_recovering = began < upstream.outage_at + VERDICT_SECONDS or not self._world.is_settled
-        if is_recovering or not visit.is_undisturbed:
+        failures = (upstream.failed_connections.get(one, ()) for one in upstream.without_egress)
+        have_noticed = all(any(began - DECLINE_SECONDS < at < began for at in some) for some in failures)
+        if is_recovering or not (have_noticed and visit.is_undisturbed):
             return
-        if pull.from_registry and not upstream.without_egress and not self._was_refused_lately(pull, began):
+        if pull.from_registry and not self._was_refused_lately(pull, began):
             raise Violation(12, f"{what}, but not all of it from peerd")
-        failures = [upstream.failed_to_connect_at.get(one, -math.inf) for one in upstream.without_egress]
-        has_declined = all(began - DECLINE_SECONDS < at < began for at in failures)
-        if has_declined and (seconds := time.monotonic() - began) > PULL_SECONDS:
+        if (seconds := time.monotonic() - began) > PULL_SECONDS:
             raise Violation(12, f"{what}, but only after {seconds:.1f} s")
 
     def _was_refused_lately(self, pull: Pull, began: float) -> bool:
