@@ -12,8 +12,7 @@ from tests.search.histories.rules.limits import Limit, first_of
 from tests.search.histories.rules.ready import Promise
 from tests.search.histories.rules.violations import Violation, Visit
 from tests.search.histories.surroundings import (
-    SMALL_GRANTS_MAX,
-    SMALL_REFUSALS_MAX,
+    SMALL_PRINCIPALS_MAX,
     serve,
 )
 from tests.search.histories.upstream import (
@@ -115,9 +114,9 @@ class Clients:
             # A node repeats a response to the same client for a second, without noting the use.
             await self._get(Visit(self._world, machine, user), image.path(image.id), user, {"User-Agent": pod})
 
-        for number in range(SMALL_GRANTS_MAX + 1):
+        for number in range(SMALL_PRINCIPALS_MAX + 1):
             token = f"pod{self._world.steps_begun}{name}{number}{TOKEN}"
-            if number % (SMALL_GRANTS_MAX // 2 - 1) == 0:
+            if number % (SMALL_PRINCIPALS_MAX // 2 - 1) == 0:
                 await use_own_secret(f"before {token}")
             self._upstream.users.add(token)
             await ask(machine, "HEAD", f"{image.path(image.id)}?ns={HOST}", {"Authorization": login(token)})
@@ -128,7 +127,7 @@ class Clients:
         if not is_image(tag):
             return
         self._images.lose_refusals_of_strangers(name)
-        for number in range(SMALL_REFUSALS_MAX + 1):
+        for number in range(SMALL_PRINCIPALS_MAX + 1):
             token = f"guess{self._world.steps_begun}{number}{TOKEN}"
             self._upstream.expired.add(token)
             await ask(self._machines[name], "HEAD", f"{tag_path(tag)}?ns={HOST}", {"Authorization": login(token)})

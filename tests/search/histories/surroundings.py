@@ -20,16 +20,11 @@ from unittest.mock import patch
 from urllib.parse import unquote
 
 from app import assembly
-from app.access.records.access_list_files import now_ms
-from app.access.records.local import Denials, LocalRecords
-from app.access.rules.access_list import CLOCKS_AGREE_MS, AccessList
 from app.cache.document_table import NameTable
 from app.cache.layout import write_whole
 from app.content.manifest_document import Platform
 from app.errors import SourceUnavailable, UpstreamDown
 from app.http1 import Headers
-from app.peer_rpc.access_lists import _list_in
-from app.peer_rpc.documents import AccessLines
 from app.server.messages import SLICE, BodyBrokenOff
 from app.swarm.policy.delays import Delays
 from app.upstream.messages import Hop, UpstreamResponse
@@ -46,8 +41,8 @@ PEER_SECONDS, REGISTRY_SECONDS = 0.002, 0.03
 GOSSIP_SECONDS, DETECTION_SECONDS = 0.7, 4.0
 
 RESPONSE_SECONDS, HUB_ANSWER_SECONDS = 30.0, 3600.0
-SMALL_GRANTS_MAX = 8
-SMALL_REFUSALS_MAX = 16
+LATE_MS = 1000
+SMALL_PRINCIPALS_MAX = 8
 SMALL_ASKED_MAX = 1
 
 
@@ -152,12 +147,19 @@ def _ask(connection: Any, *request: Any, silence_seconds: float, until: float) -
     return _Response(blocking(exchange))
 
 
-def _receive_access_list(document: AccessLines) -> AccessList:
-    """All machines have the same clock, so a list that seems to be old was under way when they were suspended."""
-    theirs = _list_in(document)
-    if theirs.denied() and now_ms() - document.sent_at >= CLOCKS_AGREE_MS:
-        PROCESS.get().machine.world.ready.note_late_denial()
-    return theirs
+@contextmanager
+def noted_late_denials() -> Iterator[None]:
+    """All machines have the same clock, so a message that seems to be old was under way when they were suspended."""
+    kind = pkgutil.resolve_name("app.peer_rpc.documents.FactsMessage")
+    facts_at = kind.facts_at
+
+    def receive(message: Any, now_ms: int) -> Any:
+        if now_ms - message.sent_at >= LATE_MS and not all(one.is_grant for one in message.facts):
+            PROCESS.get().machine.world.ready.note_late_denial()
+        return facts_at(message, now_ms)
+
+    with patch.object(kind, "facts_at", receive):
+        yield
 
 
 class Gossip:
@@ -325,6 +327,10 @@ def _unless_full(write: Callable[..., Any]) -> Callable[..., Any]:
     return refusing
 
 
+def _open_unless_full(path: Path, mode: str = "r", *arguments: Any, _open: Any = Path.open, **options: Any) -> Any:
+    return (_unless_full(_open) if mode in ("ab", "wb") else _open)(path, mode, *arguments, **options)
+
+
 def _save_kept_copies(file: Path, text: str) -> None:
     write_whole(file, text)
     PROCESS.get().machine.world.kept.note_copies()
@@ -335,27 +341,21 @@ def small_tables() -> Iterator[None]:
     """Let a few steps displace as much from a node's tables as a year does."""
     with (
         patch.dict(NameTable.__init__.__kwdefaults__, limit=6),  # One model has five.
-        patch.dict(LocalRecords.__init__.__kwdefaults__, limit=3),
-        patch.object(Denials.__init__, "__defaults__", (SMALL_REFUSALS_MAX,)),
-        _constants_set("GRANTS_MAX", SMALL_GRANTS_MAX),
-        _constants_set("LIST_MAX", SMALL_GRANTS_MAX),
-        _constants_set("MINOR_MAX", SMALL_GRANTS_MAX // 2),
+        _constants_set("PRINCIPALS_MAX", SMALL_PRINCIPALS_MAX),
+        _constants_set("PASSWORDS_MAX", SMALL_PRINCIPALS_MAX),
+        patch.dict("app.access.records.store.FactStore.__init__.__kwdefaults__", limit=12),
     ):
         yield
 
 
 async def erase_tables(node: Any) -> None:
-    """Evict all names, records and what a node has derived from them. Refusals, holdings and access lists stay."""
-    resolver, records = (
-        node.access.requests.context.blob_finder.resolver,
-        node.access.authorizer.cluster_records._records,
-    )
+    """Evict all names, all facts that a node does not protect, and what it has derived from them."""
+    resolver, store = node.access.requests.context.blob_finder.resolver, node.access.authorizer.facts.local.store
     for name in list(resolver._table):
         await resolver.forget(name)
-    for identity in records._table:
-        records._table.delete(identity)
-    records._latest.clear()
-    records._unsaved.clear()
+    with patch.object(store, "_limit", 0):
+        store._trim()
+    node.access.authorizer.facts._vouched.clear()
     node.access.requests.context.manifests.blob_sizes.clear()
     node.access.requests.context.blob_finder.keys._unsaved.clear()
     node.access.outages._served.clear()
@@ -381,7 +381,7 @@ _CONTENT_KEYS: set[int] = set()
 
 def _noted_hash(text: str) -> int:
     """A fact counts only if several keys match, and so does the mark of kept content. That is not left to chance."""
-    if not text.startswith(("fact:", "kept:", "grant:")):
+    if not text.startswith(("fact:", "kept:", "access:")):
         _CONTENT_KEYS.add(key_hash(text))
     return key_hash(text)
 
@@ -412,11 +412,7 @@ def _product_modules() -> list[ModuleType]:
 
 
 _PURE_FUNCTIONS = (
-    "app.access.formats.mark_of",
-    "app.access.formats.principal_in",
-    "app.access.formats.record_id",
     "app.access.repositories.full_name",
-    "app.cache.layout.Layout.access_record",
     "app.cache.layout.Layout.content",
     "app.cache.layout.Layout.name",
     "app.content.digest.Digest.parse",
@@ -450,7 +446,6 @@ def replaced_surroundings() -> Iterator[None]:
         "app.swarm.advertiser.key_hash": _noted_hash,
         "app.swarm.client.peer_client._connect": _connect,
         "app.swarm.client.peer_client.ask": _ask,
-        "app.peer_rpc.access_lists._list_in": _receive_access_list,
         "app.download.range_fetch._RangeTransfer._wait_for_turn": _take_turn,
         "app.upstream.source.RetryPolicy": partial(RetryPolicy, rng=assembly._RANDOM),
         "app.upstream.auth.providers.usable_providers": provider.configured,
@@ -465,6 +460,7 @@ def replaced_surroundings() -> Iterator[None]:
         "app.keep.kept_copies.write_whole": _save_kept_copies,
         "app.pull_tracker.watch.read_cpu": lambda: None,
         "pathlib.Path.write_text": _unless_full(Path.write_text),
+        "pathlib.Path.open": _open_unless_full,
         "os.pwrite": _unless_full(os.pwrite),
         # These only take time.
         "app.assembly.History": lambda *_: (),

@@ -33,6 +33,7 @@ from tests.search.histories.surroundings import (
     erase_tables,
     false_matches,
     few_asked,
+    noted_late_denials,
     serve,
     small_tables,
     spread,
@@ -450,7 +451,7 @@ class World:
         ):
             file.write_bytes(bytes(file.stat().st_size if what == "bytes" else 0))
         if what == "consent":
-            for file in list(machine.layout.access_records()):
+            for file in list(machine.layout.facts.glob("*")):
                 file.unlink()
             self._lose_records(machine)
         else:
@@ -514,6 +515,7 @@ def played(history: History, world: type[World], folder: Path, counts: Counts) -
             logged_defects() as defects,
             small_tables() if history.has_small_tables else nullcontext(),
             few_asked() if history.asks_few else nullcontext(),
+            nullcontext() if history.is_about_parity else noted_late_denials(),
             asyncio.Runner(loop_factory=Loop) as runner,
         ):
             runner.run(play())
