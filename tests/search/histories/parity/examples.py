@@ -1,5 +1,6 @@
 """Histories about parity that once broke a rule."""
 
+from dataclasses import replace
 from typing import Any
 
 from tests.search.histories.history import ALL, History, Step
@@ -99,6 +100,15 @@ EXAMPLES = {
         _start("a", "alice", PRIVATE, 4),
         _step("start_forged", "b", TEAM_HOST, PRIVATE, then=4),
         _step("steal", ALL, TEAM_HOST, PRIVATE),
+    ),
+    "listed-registry-claims-a-layer-before-gossip-has-it": _history(
+        _start("b", "alice", PRIVATE), _step("steal", ALL, TEAM_HOST, PRIVATE)
+    ),
+    "only-the-node-credential-sees-the-image": replace(
+        _history(_step("start_pods_at_once", "eve", GROUPED), nodes="abcd", with_credential="abcd"), refusal=404
+    ),
+    "registry-hides-the-image-from-the-node-credential": replace(
+        _history(_start("a", "alice", PRIVATE), with_credential="a", has_tokens=False), refusal=404
     ),
     "debug-build-is-imported": _history(_start("a", None, PUBLIC, 4), _step("import_image", "b", PUBLIC)),
     "image-gets-another-tag-in-containerd": _history(

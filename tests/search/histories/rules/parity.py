@@ -6,6 +6,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Any
 
+from tests.search.histories.clients import tag_path
 from tests.search.histories.machine import Machine
 from tests.search.histories.parity.catalog import GROUP, TEAM_HOST
 from tests.search.histories.parity.pull import Pull
@@ -154,22 +155,37 @@ class Parity:
             self.check_part(visit, scope_of(wanted.host, wanted.repository), digest, began, is_in_outage=True)
         if owed := self._owed(visit, pull):
             newest = max(owed, key=lambda one: one.number)
-            is_older = got is not None and got.number < newest.number and got not in self._names_in_mirrors()
-            if got is None or (is_older and got not in self._local_names.get((visit.machine, wanted.tag), ())):
+            may_be_older = wanted.tag in visit.machine.listed or got in self._names_in_mirrors()
+            if got is None or (got.number < newest.number and not (may_be_older or self._has_local_name(visit, pull))):
                 raise Violation(12, f"{what}, although the same secret has got {newest} through peerd")
             self._world.counts["a pull was promised without the registry"] += 1
+
+    def _has_local_name(self, visit: Visit, pull: Pull) -> bool:
+        return self._world.image_with(pull.from_node[0]) in self._shared_names(visit.machine, pull.wanted.tag)
 
     def _check_name(self, visit: Visit, tag: str, image: Version, what: str) -> None:
         """The registry must have given this tag to that image, and to such a client."""
         if image in self._shared_names(visit.machine, tag):
             return
         upstream = self._upstream
+        if self._looks_pulled(tag, image):
+            return
         if image not in (*upstream.pushed.get(tag, ()), upstream.for_strangers.get(tag)):
             raise Violation(11, f"{what}, to which the registry has never given that name")
-        named = [one for one in upstream.answers_to(visit.user, GROUP) if one.path.endswith(tag.replace(":", "/manifests/"))]  # fmt: skip
-        seen = {one.reference for one in named if one.status == 200}
+        seen = {one.reference for one in self._namings(tag) if one.user == visit.user}
         if image is upstream.for_strangers.get(tag) and seen and image.id not in seen:
             raise Violation(11, f"{what}, which is the image for anonymous clients, and not the one for this secret")
+
+    def _looks_pulled(self, tag: str, image: Version) -> bool:
+        """Nothing tells `ctr images tag` from a pull past peerd, unless a node has heard the registry's own word."""
+        is_tagged = any(image in images for (_, name), images in self._local_names.items() if name == tag)
+        return is_tagged and image in self._upstream.pushed.get(image.tag, ()) and not self._namings(tag)
+
+    def _namings(self, tag: str) -> list[Answered]:
+        """The registry's resolutions of a tag, except for those that have gone with a replaced node."""
+        machines, path = self._world.machines, tag_path(tag)
+        given = (one for one in self._upstream.answers if (one.path, one.status) == (path, 200))
+        return [one for one in given if one.number >= machines[one.node].answers_before]
 
     def _shared_names(self, machine: Machine, tag: str) -> set[Version]:
         """The images that somebody has given this name in containerd, as far as a node may serve them."""
@@ -199,8 +215,7 @@ class Parity:
         wanted = pull.wanted
         if wanted.tag is None:
             return image.id == wanted.reference
-        path = wanted.tag.replace(":", "/manifests/")
-        return any(one.path.endswith(path) and one.reference == image.id for one in self._upstream.answers)
+        return any(one.reference == image.id for one in self._namings(wanted.tag))
 
     def _is_still_there(self, started: _Started) -> bool:
         """Whether its node still has the image, and the registry has since refused that secret nothing there."""
