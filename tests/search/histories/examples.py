@@ -511,6 +511,27 @@ EXAMPLES = {
         _step("pull", "c", None, FILE, then=1),
         _step("kill", "c"),
     ),
+    "only-node-of-a-file-has-a-full-disk": _history(
+        _step("pull", "c", None, FILE, then=2),
+        _step("make_private", repository_of(FILE)),
+        _step("fill", "c", "full"),
+        _step("pull", "c", None, FILE, then=1),
+        _step("kill", "c"),
+    ),
+    "facts-are-lost-in-an-outage": _history(
+        _step("pull", "c", "alice", CLOSED, then=2),
+        _step("outage", "502"),
+        _step("damage", ALL, "consent", CLOSED, then=2),
+        _step("read", "c", None, CLOSED, then=8),
+        with_credential="",
+    ),
+    "one-of-two-images-is-refused": _history(
+        *(_step("read", "b", "alice", tag, then=2) for tag in (CLOSED, OTHER)),
+        _step("revoke", "alice", then=3),
+        _step("read", "b", "alice", CLOSED, then=2),
+        pools="xy",
+        with_credential="",
+    ),
     **ABOUT_STARTS,
     **ABOUT_PARITY,
 }

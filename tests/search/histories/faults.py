@@ -34,7 +34,7 @@ FAULTS = {
     "refusal-outlasts-its-cause": _fault(
         4,
         {"list files/data:1", "make_public files/data", "pull None"},
-        ("keep/public_recheck.py", "await self._recheck(goal)", "pass"),
+        ("access/rules/facts.py", ">= max(UNDATED, self.date(principal, ALLOWING))", ">= UNDATED"),
     ),
     "pinned-tag-is-not-prompt": _fault(
         4,
@@ -42,7 +42,9 @@ FAULTS = {
         ("keep/repositories.py", "await self._versions.was_named(goal)", "False"),
     ),
     "holding-has-no-records": _fault(
-        4, {"list files/data:1"}, ("keep/sync.py", "self._kept_copies.set_records(content.goal.id, records)", "pass")
+        4,
+        {"list files/data:1"},
+        ("access/records/local.py", "{*images, *self._kept.scopes()}, set(map(content_id, keys))", "set(), set()"),
     ),
     "ready-ignores-pods": _fault(
         4, {"list files/data:1"}, ("access/background/readiness.py", "if self.copy.is_for_pods and", "if False and")
@@ -66,31 +68,15 @@ FAULTS = {
     "cached-counts-as-open": _fault(
         1,
         {"damage all", "damage consent", "read None", "outage before damage"},
-        (
-            "access/formats.py",
-            "(self.is_in_scope or self.content",
-            "(self.is_in_scope or self.is_from_host or self.content",
-        ),
-        (
-            "access/records/local.py",
-            "anonymous_denial_mark(scope) in self.denials",
-            "False",
-        ),  # The mark of a denial would hide the fault.
+        ("access/rules/decision.py", "elif known.is_public and is_anonymous:", "elif is_anonymous:"),
     ),
     "refused-tag-is-ignored": _fault(
         2,
         {"revoke", "pull", "team/app:1"},
-        (
-            "access/checks/tags.py",
-            "await self._authorizer.checks.deny(in_repository(tag, identity), identity, ",
-            "bool(",
-        ),
+        ("access/checks/refusals.py", "outcome if outcome is Outcome.DENIED else None", "None"),
     ),
     "refusal-covers-one-digest": _fault(
-        2,
-        {"revoke", "org/model"},
-        ("access/rules/decision.py", "error.status in (401, 403, 404)", "False"),
-        ("access/checks/tags.py", "resolve(watched,", "resolve(tag,"),
+        2, {"revoke", "org/model"}, ("access/rules/decision.py", "error.status in (401, 403, 404)", "False")
     ),
     "kept-content-yields-to-the-disk": _fault(
         3,
@@ -124,7 +110,7 @@ FAULTS = {
     "passing-401-is-for-ever": _fault(
         3,
         {"list before delete", "delete before outage", "list team/app:1", "delete team/app:1", "outage 401"},
-        ("access/records/cluster.py", "not identity.is_own_node_credential or hidden_from(", "True or hidden_from("),
+        ("access/records/cluster.py", "if client.is_node and not is_hidden:", "if False:"),
     ),
     "newest-name-wins": _fault(
         4,
@@ -161,12 +147,10 @@ FAULTS = {
     "refusal-covers-one-url": _fault(
         2,
         {"org/model", "revoke", "read"},
-        ("access/records/principals.py", "(parent := request.parent) is None", "True"),
+        ("access/records/principals.py", "in_parent = None if parent is None", "in_parent = None if True"),
     ),
     "closing-needs-a-record": _fault(
-        2,
-        {"files/data", "full", "kill"},
-        ("access/records/local.py", "anonymous_denial_mark(scope) in self.denials", "False"),
+        2, {"files/data", "full", "kill"}, ("access/records/fact_files.py", "in facts if not one[1].is_grant", "in ()")
     ),
     "manifest-needs-the-disk": _fault(
         4,
@@ -187,51 +171,64 @@ FAULTS = {
         4,
         {"workers", "renew_password", "team/app:1"},
         ("swarm/client/peers.py", "[:lacking]", "[:0]"),
-        (
-            "access/records/replication.py",
-            "if scope not in self._kept.scopes():\n            return self",
-            "if not self.is_replica(scope):\n            return self",
-        ),
+        ("access/records/cluster.py", "groups = self.replication.holders(scope),", "groups = (),"),
+        ("access/records/cluster.py", "for scope, facts, principal in asked:", "for scope, facts, principal in ():"),
     ),
     "token-of-one-pull-is-a-reader": _fault(
         4,
         {"tokens", "pull team/app:2", "delete team/app:2", "list team/app:2"},
-        ("access/background/dry_run.py", "known.report.scope.wants_password or", "True or"),
+        ("access/background/dry_run.py", " if one.user != TOKEN_USER", ""),
     ),
     "grant-stays-where-the-pod-ran": _fault(
         7,
         {"replace workers", "pull before replace", "make_private org/model"},
-        ("access/records/replication.py", "theirs if as_replica else ", ""),
+        ("access/records/replication.py", "if as_holder or known.verdicts(", "if known.verdicts("),
     ),
     "grant-covers-one-commit": _fault(
-        7, {"workers", "edit_config", "org/model"}, ("access/rules/decision.py", " or report.is_in_kept_scope", "")
+        7,
+        {"workers", "edit_config", "org/model"},
+        ("access/rules/decision.py", "if facts.is_member(principal) else", "if False else"),
     ),
     "refusal-stays-where-the-pod-ran": _fault(
-        7, {"workers", "revoke", "org/model"}, ("access/records/replication.py", "if one in marks)", "if False)")
+        7, {"workers", "revoke", "org/model"}, ("access/rules/facts.py", "return is_denial and (", "return False and (")
     ),
     "false-matches-hide-the-holders": _fault(
         4, {"false matches", "few asked", "workers"}, ("swarm/client/peers.py", "if member in having]", "if False]")
     ),
     "manifest-proves-its-layers": _fault(
-        1, {"starts", "steal"}, ("access/records/local.py", "if one.is_imported or is_proved}", "}")
+        1,
+        {"starts", "steal"},
+        ("access/records/local.py", " if digest in image.from_repository", ""),
+        (
+            "access/records/local.py",
+            "if any(other != scope for other in self.store.scopes_with(content)):",
+            "if False:",
+        ),
     ),
     "label-proves-a-download": _fault(
-        1, {"starts", "steal"}, ("containerd/store/inventory.py", "sources[one] == {source}", "source in sources[one]")
+        1,
+        {"starts", "steal"},
+        ("containerd/store/inventory.py", "sources[one] == {source}", "source in sources[one]"),
+        (
+            "access/records/local.py",
+            "if any(other != scope for other in self.store.scopes_with(content)):",
+            "if False:",
+        ),
     ),
     "skipped-layer-is-not-confirmed": _fault(
         9,
         {"starts", "discarded layers"},
-        ("access/background/skipped_layers.py", "if new and len(", "if False and len("),
+        ("access/background/skipped_layers.py", "and len(self._asking) < PARTS_MAX", "and False"),
     ),
     "only-a-few-witnesses-count": _fault(
         9,
         {"starts", "few asked"},
-        ("access/records/cluster.py", "if not (asks_nodes and request.is_in_registry):", "if True:"),
+        ("access/records/cluster.py", "for scope, facts, principal in asked:", "for scope, facts, principal in ():"),
     ),
     "grant-leaves-with-its-witness": _fault(
         9,
         {"starts", "outage before replace"},
-        ("access/records/cluster.py", "(report.content, report.scope) if request.is_in_registry else ", ""),
+        ("access/records/cluster.py", "self._store.add(request.scope, facts)", "pass"),
     ),
     "late-plugin-does-not-count": _fault(
         9,
@@ -246,7 +243,79 @@ FAULTS = {
     "firewall-denies-a-tag": _fault(
         9,
         {"starts", "tried in: 403"},
-        ("access/checks/tags.py", "except (UpstreamUnavailable, UpstreamBlocked) as", "except UpstreamUnavailable as"),
+        (
+            "access/checks/authorizer.py",
+            "UpstreamUnavailable | UpstreamBlocked | SourceLied",
+            "UpstreamUnavailable | SourceLied",
+        ),
+    ),
+    "tag-is-remembered": _fault(
+        10,
+        {"parity", "push"},
+        ("resolver/manifests.py", "Reuse(self._tag_seconds)", "Reuse(30.0)"),
+        ("resolver/manifests.py", "asks_alone=not self._tag_seconds", "asks_alone=False"),
+    ),
+    "pull-by-digest-asks-nobody": _fault(
+        10,
+        {"parity", "start_pod_by_digest", "revoke"},
+        (
+            "access/checks/authorizer.py",
+            "if request.begins_pull or request.digest_version is None",
+            "if request.digest_version is None",
+        ),
+    ),
+    "verdict-lasts-five-minutes": _fault(
+        10,
+        {"parity", "read", "revoke"},
+        ("access/build.py", "self._ttl_seconds = settings.verdict_seconds", "self._ttl_seconds = 300.0"),
+    ),
+    "locked-account-is-an-outage": _fault(
+        10,
+        {"parity", "lock"},
+        ("access/checks/fallbacks.py", " or await self._fails_for_account(request, lookup, identity)", ""),
+    ),
+    "host-is-believed-about-any-digest": _fault(
+        10,
+        {"parity", "start_forged blue.test"},
+        ("access/records/local.py", "return asked in sources or any(is_public)", "return True"),
+    ),
+    "anonymous-client-is-a-member": _fault(
+        10,
+        {"parity", "read group/app"},
+        ("access/rules/decision.py", "if facts.is_member(principal) else", "if True else"),
+    ),
+    "public-is-for-ever": _fault(
+        11,
+        {"parity", "make_private"},
+        (
+            "access/rules/facts.py",
+            "return self.date(principal, DENYING) >=",
+            "return principal != PUBLIC and self.date(principal, DENYING) >=",
+        ),
+    ),
+    "denial-stays-on-its-node": _fault(
+        11,
+        {"parity", "revoke"},
+        ("peer_rpc/access_facts.py", "[member.name for member in self._knowing(scope, principal)]", "[]"),
+    ),
+    "missed-denial-is-not-repeated": _fault(
+        11,
+        {"parity", "stop before revoke"},
+        ("access/records/replication.py", "if names := self._peers.knowing(scope, principal):", "if names := ():"),
+    ),
+    "import-is-shared": _fault(
+        11,
+        {"parity", "import_image"},
+        ("resolver/manifests.py", "self._shares_imports = shares_imports", "self._shares_imports = True"),
+        ("access/build.py", "shares_imports=settings.air_gapped", "shares_imports=True"),
+    ),
+    "name-in-containerd-wins": _fault(
+        11, {"parity", "retag"}, ("resolver/manifests.py", "if self._shares_imports or not given", "if True")
+    ),
+    "node-without-egress-accepts-lookups": _fault(
+        12,
+        {"parity", "drop_egress"},
+        ("peer_rpc/request_collapsing.py", "if not work.done() and question.host in unreachable:", "if False:"),
     ),
 }
 
@@ -273,7 +342,7 @@ FOUND_BY = {
     "empty-file-is-a-list": "list-is-empty-for-a-moment",
     "typo-voids-the-list": "nodes-restart-with-a-typo-in-the-list",
     "refusal-covers-one-url": "token-is-refused-at-another-endpoint",
-    "closing-needs-a-record": "file-is-closed-on-a-full-disk",
+    "closing-needs-a-record": "only-node-of-a-file-has-a-full-disk",
     "manifest-needs-the-disk": "pod-starts-on-a-full-disk",
     "closed-model-is-ready": "model-is-closed-before-an-outage",
     "only-holders-name-a-tag": "image-is-listed-after-its-deletion",
@@ -291,6 +360,20 @@ FOUND_BY = {
     "late-plugin-does-not-count": "plugin-ends-after-the-pull",
     "token-server-is-not-probed": "only-the-token-server-is-down",
     "firewall-denies-a-tag": "firewall-blocks-the-nodes",
+    "tag-is-remembered": "tag-of-an-open-registry-moves",
+    "pull-by-digest-asks-nobody": "secret-is-revoked-before-a-pull-by-digest",
+    "verdict-lasts-five-minutes": "layer-is-read-after-its-verdict-has-expired",
+    "locked-account-is-an-outage": "account-is-locked",
+    "host-is-believed-about-any-digest": "listed-registry-claims-a-private-layer",
+    "anonymous-client-is-a-member": "anonymous-clients-see-another-image",
+    "public-is-for-ever": "once-public-layer-is-requested-in-an-outage",
+    "denial-stays-on-its-node": "another-node-has-seen-the-denial",
+    "missed-denial-is-not-repeated": "node-is-away-during-a-denial",
+    "import-is-shared": "debug-build-is-imported",
+    "name-in-containerd-wins": "image-gets-another-tag-in-containerd",
+    "node-without-egress-accepts-lookups": "one-node-has-no-egress",
+    "cached-counts-as-open": "facts-are-lost-in-an-outage",
+    "refusal-covers-one-digest": "one-of-two-images-is-refused",
 }
 """For some faults, the example that shows them."""
 

@@ -30,6 +30,15 @@ EXAMPLES = {
     "pod-starts-directly-after-a-push": _history(
         _start("a", None, PUBLIC), _step("push", PUBLIC), _start("a", None, PUBLIC)
     ),
+    "tag-of-an-open-registry-moves": _history(
+        _start("a", None, PUBLIC), _step("push", PUBLIC), _start("a", None, PUBLIC), has_tokens=False
+    ),
+    "secret-is-revoked-before-a-pull-by-digest": _history(
+        _start("a", "alice", PRIVATE),
+        _step("revoke", "alice"),
+        _step("start_pod_by_digest", "a", "alice", PRIVATE),
+        has_tokens=False,
+    ),
     "tag-is-pushed-during-another-pull": _history(
         *(
             _step("start_pods_around", "a", None, PUBLIC, hundredths / 100, "push", PUBLIC)
