@@ -364,6 +364,15 @@ async def erase_tables(node: Any) -> None:
             table.clear()
 
 
+async def erase_grants(node: Any) -> None:
+    """Delete the grants from a node's disk, even those in use. A holder keeps the facts about its repositories."""
+    facts = node.access.authorizer.facts
+    store = facts.local.store
+    for scope in [one for one in store._scopes if not facts.replication.is_holder(one)]:
+        store.remove(scope, [one for one in store.of(scope) if one.is_grant])
+    await store._tidy()
+
+
 @contextmanager
 def false_matches() -> Iterator[None]:
     """Let the filters of all nodes match all blobs and names. Among a thousand nodes, about ten do so for each."""

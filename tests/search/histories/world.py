@@ -30,6 +30,7 @@ from tests.search.histories.rules.ready import Ready
 from tests.search.histories.rules.violations import Violation
 from tests.search.histories.surroundings import (
     Gossip,
+    erase_grants,
     erase_tables,
     false_matches,
     few_asked,
@@ -440,6 +441,8 @@ class World:
         """As a power loss does. Only the bytes of content also rot while the node runs."""
         machine, was_running = self.machines[name], self.machines[name].process is not None
         files = [machine.data_file(image.own_blob(machine.architecture)) for image in self.upstream.pushed[tag]]
+        if what == "consent" and was_running:
+            await machine.process.start(erase_grants(machine.process.node))
         if what == "bytes":
             await self.suspend()  # A chunk is served unchecked for some minutes after it was hashed.
         else:
@@ -451,8 +454,6 @@ class World:
         ):
             file.write_bytes(bytes(file.stat().st_size if what == "bytes" else 0))
         if what == "consent":
-            for file in list(machine.layout.facts.glob("*")):
-                file.unlink()
             self._lose_records(machine)
         else:
             self.kept.destroy(machine, Limit.DAMAGED, None if what == "kept" else tag, is_rot=what == "bytes")
