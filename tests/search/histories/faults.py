@@ -277,7 +277,7 @@ FAULTS = {
     "host-is-believed-about-any-digest": _fault(
         10,
         {"parity", "start_forged blue.test"},
-        ("access/records/local.py", "return asked in sources or any(is_public)", "return True"),
+        ("access/records/local.py", "return asked in sources or not public.isdisjoint(sources)", "return True"),
     ),
     "anonymous-client-is-a-member": _fault(
         10,

@@ -44,6 +44,10 @@ class Limit(Enum):
     WITNESSES_REPLACED = OUTAGES, "the credential must have pulled it on a node that is still in the cluster"
     NEXT_CHECK = RULES, "Holders check upstream every minute"
 
+    # A client has got another image, or none
+
+    ONE_DIGEST = ACCESS, "an outage serves the image that was pulled last, and only to the clients that may read it"
+
     # A copy is gone
 
     REMOVED = SECURITY, "The node deletes that copy only if you remove the entry"

@@ -157,7 +157,8 @@ class Parity:
             newest = max(owed, key=lambda one: one.number)
             may_be_older = wanted.tag in visit.machine.listed or got in self._names_in_mirrors()
             if got is None or (got.number < newest.number and not (may_be_older or self._has_local_name(visit, pull))):
-                raise Violation(12, f"{what}, although the same secret has got {newest} through peerd")
+                violation = Violation(12, f"{what}, although the same secret has got {newest} through peerd")
+                self._world.excuse(violation, self._limit_of_name(wanted.tag))
             self._world.counts["a pull was promised without the registry"] += 1
 
     def _has_local_name(self, visit: Visit, pull: Pull) -> bool:
@@ -174,7 +175,13 @@ class Parity:
             raise Violation(11, f"{what}, to which the registry has never given that name")
         seen = {one.reference for one in self._namings(tag) if one.user == visit.user}
         if image is upstream.for_strangers.get(tag) and seen and image.id not in seen:
-            raise Violation(11, f"{what}, which is the image for anonymous clients, and not the one for this secret")
+            violation = Violation(11, f"{what}, which is the image for anonymous clients, and not this secret's")
+            self._world.excuse(violation, self._limit_of_name(tag))
+
+    def _limit_of_name(self, tag: str | None) -> Limit | None:
+        """The registry has shown the nodes both the image for anonymous clients and another one."""
+        named = {one.reference for one in self._namings(tag)} if tag in self._upstream.for_strangers else set()
+        return first_of({Limit.ONE_DIGEST: len(named) > 1 and self._upstream.for_strangers[tag].id in named})
 
     def _looks_pulled(self, tag: str, image: Version) -> bool:
         """Nothing tells `ctr images tag` from a pull past peerd, unless a node has heard the registry's own word."""
