@@ -69,6 +69,7 @@ FAULTS = {
         1,
         {"damage all", "damage consent", "read None", "outage before damage"},
         ("access/rules/decision.py", "elif known.is_public and is_anonymous:", "elif is_anonymous:"),
+        ("access/rules/decision.py", "if is_denied(known, client):", "if False:"),  # A denial would hide the fault.
     ),
     "refused-tag-is-ignored": _fault(
         2,

@@ -18,7 +18,7 @@ READERS = {
     GROUP: ("alice", "ann", ROBOT),
     **dict.fromkeys(SERVICES, ("alice", "cloud", ROBOT)),
 }
-"""Who may read each repository while it is private."""
+"""The users that may read each repository while it is private."""
 
 PERSONS = ("alice", "ann", "bob", "cloud", "eve")
 

@@ -54,7 +54,7 @@ class Registries(Upstream):
 
     Attributes:
         for_strangers: the images of GROUP that all clients see. The others there are only for its members.
-        blocked: the manifests that the registry refuses to everybody.
+        blocked: the manifests that the registry refuses to all clients.
         outdated: for each node behind an outdated mirror, the tags as that mirror has them.
         without_egress: the nodes whose packets are dropped.
         failed_connections: for each node, when they have failed.

@@ -72,7 +72,7 @@ class Parity:
         self._past.append((time.monotonic(), self._upstream.snapshot()))
 
     def note_local_name(self, machine: Machine, tag: str, image: Version) -> None:
-        """Somebody has imported or tagged an image."""
+        """A user has imported or tagged an image."""
         self._local_names.setdefault((machine, tag), set()).add(image)
 
     def note_leak(self, forged: Version) -> None:
@@ -195,7 +195,7 @@ class Parity:
         return [one for one in given if one.number >= machines[one.node].answers_before]
 
     def _shared_names(self, machine: Machine, tag: str) -> set[Version]:
-        """The images that somebody has given this name in containerd, as far as a node may serve them."""
+        """The images that a user has given this name in containerd, as far as a node may serve them."""
         is_shared = self._world.is_air_gapped or tag in machine.listed
         sources = self._world.machines.values() if is_shared else [machine]
         return {image for one in sources for image in self._local_names.get((one, tag), ())}
@@ -248,9 +248,9 @@ class Parity:
             return
         is_in_outage = is_in_outage or bool(upstream.outage_for(node)) or self._is_kept_part(visit, scope, digest)
         if not is_in_outage:
-            believed = [one for one in users if not self._has_seen_denied(node, one, scope, began - REPEAT_SECONDS)]
+            undenied = [one for one in users if not self._has_seen_denied(node, one, scope, began - REPEAT_SECONDS)]
             states = self._states_since(began - VERDICT_SECONDS - REPEAT_SECONDS)
-            if not any(state.gives(scope, digest, one) for state in states for one in believed):
+            if not any(state.gives(scope, digest, one) for state in states for one in undenied):
                 raise Violation(10, f"{got}, which the registry refuses")
         elif not self._is_imported(visit, scope, digest):
             self._check_by_verdicts(visit, users, scope, digest, began, got)
