@@ -97,7 +97,7 @@ class Bypasses:
         self._errors[registry] = self._clock(), cause
 
     def challenged(self, registry: str) -> None:
-        """Record that this node asked containerd to log in, as it does in every pull of a private image.
+        """Record that this node asked containerd to log in, as it does in every pull that needs a token or password.
 
         If containerd then sends no credential and bypasses this node, the missing credential is reported as the cause.
         An error that `declined` has recorded takes precedence.

@@ -17,7 +17,7 @@ from app.content.manifest_document import BlobDescriptor
 from app.content.source import Content
 from app.download.fill import Fill
 from app.download.wait_cause import WaitCause
-from app.errors import ContentUnknown, PeerdError, UpstreamDenied, UpstreamForbidden, UpstreamUntrusted
+from app.errors import ContentUnknown, LoginWanted, PeerdError, UpstreamDenied, UpstreamForbidden, UpstreamUntrusted
 from app.observability.metrics import Metrics
 from app.pull_tracker.open_pull import REFUSED, ContainerdRequest, OpenPull
 from app.pull_tracker.record import Pull
@@ -114,13 +114,16 @@ class Pulls:
     ) -> Iterator[ContainerdRequest]:
         """Track the block as a request from containerd. `resolves` marks the manifest HEAD with which a pull begins.
 
-        If the block raises a PeerdError or BodyBrokenOff, that is recorded as the pull's error.
+        If the block raises a PeerdError or BodyBrokenOff, that is recorded as the pull's error. LoginWanted is not,
+        because every pull from a registry with tokens begins with it.
         """
         request = self._tracker.begin(location, time.time(), resolves=resolves)
         self._is_busy.set()
         error = None
         try:
             yield request
+        except LoginWanted:
+            raise
         except (PeerdError, BodyBrokenOff) as raised:
             error = next(text for kind, text in _ERRORS if isinstance(raised, kind))
             raise

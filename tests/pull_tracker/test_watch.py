@@ -1,4 +1,4 @@
-"""How the kernel's figures about CPU time reach the record of a pull, and the timeouts for peers."""
+"""How errors and the kernel's figures about CPU time reach the record of a pull, and the timeouts for peers."""
 
 import asyncio
 from types import SimpleNamespace
@@ -10,8 +10,10 @@ from app.concurrency.cpu_time import CpuReading
 from app.content.location import ManifestInRegistry
 from app.content.requester import Requester
 from app.download.wait_cause import CPU, UPSTREAM, WaitCause
+from app.errors import LoginWanted, UpstreamDenied
 from app.observability.metrics import Metrics
 from app.pull_tracker import watch
+from app.pull_tracker.open_pull import REFUSED
 from app.pull_tracker.watch import Pulls
 from tests.support.virtual_time import in_virtual_time
 
@@ -44,3 +46,11 @@ async def test_starvation_is_measured_only_during_a_pull(
         read_cpu.reset_mock()
         await asyncio.sleep(60)
         assert not read_cpu.called
+
+
+@pytest.mark.parametrize(("kind", "error"), [(LoginWanted, None), (UpstreamDenied, REFUSED)])
+def test_challenge_before_a_login_is_no_error(kind: type[UpstreamDenied], error: str | None) -> None:
+    pulls = Pulls(MagicMock(), Metrics("a"), is_first_run=False)
+    with pytest.raises(kind), pulls.request(TAG, resolves=True):
+        raise kind("log in", status=401)
+    assert [one.error for one in pulls.records()] == [error]
