@@ -456,6 +456,8 @@ class Registries:
             root = await self._api_roots.find(roots, probe)
         try:
             hop, response = await ask_at(location, self._url(host, root, location), send, budget)
+        except LoginWanted:
+            raise
         except UpstreamDenied:
             self._api_roots.recheck(roots)
             raise

@@ -2,12 +2,12 @@
 
 from collections.abc import Callable
 from dataclasses import replace
-from unittest.mock import AsyncMock
 
 import pytest
 
+from app.content.location import Login
 from app.content.requester import Requester
-from app.errors import PeerdError, UpstreamUnavailable
+from app.errors import LoginWanted, PeerdError, UpstreamUnavailable
 from app.upstream.api_root import api_roots
 from app.upstream.config import UpstreamConfig
 from app.upstream.policy.url import UpstreamUrl
@@ -78,11 +78,9 @@ async def test_root_is_found_by_first_blob(open_hub, path: str) -> None:
 
 
 async def test_refusal_at_the_wrong_root_is_not_reported(open_hub) -> None:
-    on_denial = AsyncMock()
-    asked = replace(manifest("example.local"), authorization="Basic YTpi", on_denial=on_denial)
+    asked = manifest("example.local", authorization="Basic YTpi")
     source, _ = await open_hub(mounted_at("/v2/hub", Registry(), response(403)))
     assert (await source.manifest(asked))[0] == MANIFEST
-    on_denial.assert_not_called()
 
 
 async def test_root_is_found_if_manifests_have_no_ranges(open_hub) -> None:
@@ -103,6 +101,25 @@ async def test_token_scope_includes_project(open_hub) -> None:
         source, _ = await open_hub(mounted_at("/v2/hub", registry))
         assert (await source.manifest(manifest("example.local")))[0] == MANIFEST
         assert [asked.target for asked in server.asked] == ["/token?scope=repository%3Ahub%2Ftest%2Fapp%3Apull"]
+
+
+async def test_challenge_for_a_pull_does_not_repeat_the_search(open_hub, serve, time: VirtualTime) -> None:
+    server = await serve(TokenServer())
+    registry = Registry(f'Bearer realm="{server.url}/token"', accepts={"Bearer token-1"})
+    source, store = await open_hub(mounted_at("/v2/hub", registry, MISSING))
+    for _ in range(3):
+        with pytest.raises(LoginWanted):
+            await source.manifest(replace(manifest("example.local"), login=Login(stops_at_challenge=True)))
+        time.now += 11
+    assert sum(asked.target.startswith("/hub/v2/") for asked in store.asked) == 1
+
+
+async def test_challenge_of_the_wrong_root_is_not_used_at_the_right_one(open_hub, serve) -> None:
+    server = await serve(TokenServer(answer=response(403)))
+    elsewhere = response(401, WWW_Authenticate=f'Bearer realm="{server.url}/token"')
+    source, store = await open_hub(mounted_at("/v2/hub", Registry(), elsewhere))
+    assert (await source.manifest(manifest("example.local")))[0] == MANIFEST
+    assert (len(server.asked), store.asked[-1].authorization) == (1, None)
 
 
 async def test_moved_api_is_found_again(open_hub, time: VirtualTime) -> None:

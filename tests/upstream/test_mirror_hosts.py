@@ -1,7 +1,7 @@
 """A registry's upstreams are the hosts that containerd would ask after this node, in the same order."""
 
 from collections.abc import AsyncIterator, Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
 
@@ -10,9 +10,10 @@ import pytest
 from app.containerd.mirrors import hosts_toml, registry_hosts
 from app.containerd.mirrors.hosts_dir import HostsDir
 from app.containerd.mirrors.lookup import RegistryName
-from app.content.location import FileAtUrl
+from app.content.location import FileAtUrl, Login
+from app.content.pull_token import PullToken
 from app.content.requester import Requester
-from app.errors import ContentUnknown, UpstreamDenied, UpstreamDown, UpstreamForbidden, UpstreamUntrusted
+from app.errors import ContentUnknown, LoginWanted, UpstreamDenied, UpstreamDown, UpstreamForbidden, UpstreamUntrusted
 from app.settings import Address
 from app.upstream.config import UpstreamConfig
 from app.upstream.lookup_progress import Probed
@@ -22,7 +23,7 @@ from tests.support.origin import always
 from tests.upstream.certificates import Authority
 from tests.upstream.conversation import Asked, Script, Upstream, Wire, in_turn, reset, response, upstream
 from tests.upstream.reading import content, fetch
-from tests.upstream.registry import BLOB, DIGEST, Registry, blob, manifest, write_auths
+from tests.upstream.registry import BLOB, DIGEST, Registry, TokenServer, blob, manifest, write_auths
 
 NAME = "reg.test"
 NODE = Address("127.0.0.1", 5000)
@@ -248,6 +249,18 @@ def test_installed_files_have_no_problems(tmp_path: Path, text: str, name: str, 
     (tmp_path / folder / "hosts.toml").write_text(text)
     HostsDir(tmp_path).install(RegistryName(folder), f"https://{NODE.mirror_listener}")
     assert not registry_hosts([tmp_path], name, NODE).problems
+
+
+async def test_cache_with_tokens_gets_the_secret_of_a_pull_and_no_anonymous_token(hosts: Hosts, serve) -> None:
+    tokens = TokenServer(accepts=PASSWORD)
+    server = await serve(tokens)
+    hosts.scripts["cache"] = Registry(f'Bearer realm="{server.url}/token"', {"Bearer token-1"})
+    source = await hosts.open(allow=("127.0.0.1:*",))
+    with pytest.raises(LoginWanted):
+        await source.manifest_stat(replace(manifest(NAME), login=Login(is_new=True, stops_at_challenge=True)))
+    await pull(source, f"Bearer {PullToken('1', NAME, PASSWORD).text}")
+    assert [one.authorization for one in tokens.asked] == [PASSWORD]
+    assert not hosts.registry.asked
 
 
 async def test_cache_that_wants_no_login_gets_no_credential(hosts: Hosts) -> None:

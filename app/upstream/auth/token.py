@@ -238,7 +238,9 @@ class Tokens:
         If the registry has just asked for a token, the first request without `Authorization` gets that response again
         without being sent.
         """
-        key = self.key(replace(scope, client_credential=None, client_only=True, provided=()))
+        # With the path, because a host may have the repository in several projects, each with its own challenge.
+        anonymous = replace(scope, client_credential=None, client_only=True, provided=())
+        key = f"{self.key(anonymous)} {scope.url.target.rsplit('/', 2)[0]}"
         repeated_challenge = [] if scope.url.headers else list(filter(None, [self._challenges.get(key)]))
 
         async def watched(hop: Hop) -> UpstreamResponse:
@@ -247,7 +249,7 @@ class Tokens:
                 return repeated_challenge.pop()
             response = await send(hop)
             if is_bare and token_server(response) is not None and not scope.url.headers:
-                self._challenges[key] = response
+                self._challenges[key] = replace(response, body=None)
             elif hop.url == scope.url and Credential.from_basic(hop.authorization) is not None:
                 self._note_login(scope, has_failed=response.status == 429)
             return response
