@@ -39,7 +39,15 @@ from app.content.reference import ImageReference
 from app.content.requester import Requester
 from app.content.source import ManifestStat, MetadataSource, NoCollapser, RequestCollapser, SourceKind
 from app.download.reader import Reader
-from app.errors import BadRequest, ContentUnknown, DigestMismatch, PeerdError, UpstreamDenied, UpstreamUnavailable
+from app.errors import (
+    BadRequest,
+    ContentUnknown,
+    DigestMismatch,
+    LoginWanted,
+    PeerdError,
+    UpstreamDenied,
+    UpstreamUnavailable,
+)
 from app.resolver.blobs import Sources, at_no_node
 from app.resolver.documents import Documents, bytes_of
 from app.resolver.resolver import Resolver, Usable
@@ -143,7 +151,8 @@ class Manifests:
             return Resolution(len(found.data), digest=found.digest, media_type=found.media_type)
 
         before = self._resolver.remembered(name)
-        current = await self._resolver.resolve(
+        resolve = partial(
+            self._resolver.resolve,
             name,
             location,
             ask_upstream,
@@ -151,9 +160,15 @@ class Manifests:
             credential=None if is_shared else credential,
             usable=partial(self._is_usable, location, may_ask=True),
             reuse=Reuse(self._tag_seconds),
-            asks_alone=not self._tag_seconds,  # A request that is in progress may have begun before the tag has moved.
             shows_deletion=shows_deletion and location.requester is Requester.NODE,
         )
+        try:
+            # A request that is in progress may have begun before the tag has moved.
+            current = await resolve(asks_alone=not self._tag_seconds)
+        except LoginWanted:
+            if location.login.stops_at_challenge:
+                raise
+            current = await resolve(asks_alone=True)  # The shared request was that of a client that can log in.
         if before is not None and not before.agrees_with(current) and await self._is_whole(location, before, ()):
             # Remember the complete former version, because the client may never pull the new version.
             await self._resolver.store(Name.of_former(name), before)

@@ -27,7 +27,7 @@ from app.content.location import FileAtUrl
 from app.content.login_pages import is_page_for
 from app.content.names import Name, Resolution
 from app.content.source import MetadataSource, Named, RequestCollapser
-from app.errors import ContentUnknown, UpstreamDenied
+from app.errors import ContentUnknown, LoginWanted, UpstreamDenied
 from app.resolver.resolution_cache import CachedResolution, ResolutionCache
 from app.response_date import ResponseDate
 
@@ -189,12 +189,11 @@ class Resolver:
             asked_at = self.clock()
             try:
                 found = await ask_upstream()
+            except LoginWanted:
+                raise
             except (ContentUnknown, UpstreamDenied) as error:
-                own.advance(asked_at, None)
-                # Otherwise requests without `no-cache` could still reuse the cached resolution.
-                await self._recent.drop(name, credential)
-                if speaks_for_all and isinstance(error, ContentUnknown) and stored.advance(asked_at, None):
-                    await self._note_deletion(name)
+                is_deletion = speaks_for_all and isinstance(error, ContentUnknown)
+                await self._note_refusal(name, credential, asked_at, is_deletion=is_deletion)
                 raise
             return await remember(replace(found, seen_at=self.clock()), asked_at)
 
@@ -333,6 +332,13 @@ class Resolver:
         # those clients may use it, which can be longer.
         longest = Reuse(reuse.ttl_seconds, trusts_immutable=reuse.trusts_immutable or credential is None)
         await self._recent.put(name, credential, recent, self._fresh_seconds(recent.resolution, longest))
+
+    async def _note_refusal(self, name: Name, credential: str | None, asked_at: float, *, is_deletion: bool) -> None:
+        self._latest[name, credential].advance(asked_at, None)
+        # Otherwise requests without `no-cache` could still reuse the cached resolution.
+        await self._recent.drop(name, credential)
+        if is_deletion and self._latest[name].advance(asked_at, None):
+            await self._note_deletion(name)
 
     async def _note_deletion(self, name: Name) -> None:
         if (known := self._table.get(name)) is not None:
