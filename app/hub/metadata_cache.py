@@ -13,7 +13,7 @@ from functools import partial
 from typing import Any
 from urllib.parse import unquote
 
-from cachetools import LRUCache, TTLCache
+from cachetools import LRUCache, TLRUCache
 
 from app.cache.entry import Entry
 from app.cache.layout import Meta
@@ -30,7 +30,7 @@ from app.errors import BadRequest, SourceLied, UpstreamUnavailable
 from app.hub.formats import LISTING_TYPE, RESPONSE_TYPE, Kind, name_of, revision_of
 from app.hub.listing import FileListing, ListedFile, commit_in
 from app.hub.response import HEADER_BYTES_MAX, HubDenied, HubResponse, Streamed
-from app.hub.source import HubSource, NotAList, Unlisted
+from app.hub.source import HubSource, NeedsNoToken, NotAList, Unlisted
 from app.hub.target import Target, parse_target
 from app.migrations import former_keys
 from app.resolver.build import Core
@@ -44,6 +44,10 @@ the response were only on disk, a full cache could evict it between two range re
 LISTINGS_REMEMBERED = 8
 """How many parsed file lists stay in memory, so that they are not parsed again for each request. The number is small
 because a list takes about 1 KB per file."""
+
+_UNLISTED_SECONDS = 300.0
+"""How long a commit without a usable file list is not listed again, because that can take many requests. The hub is
+asked about each file meanwhile, so this time extends no permission."""
 
 _PEER_SECONDS = 60.0
 """The timeout of a request that this node sends to the hub on behalf of a peer. The peer gives up earlier."""
@@ -96,7 +100,12 @@ class MetadataCache:
         self._hash = KeyedHash()
         self._files: LRUCache[Digest, HubResponse] = LRUCache(FILES_REMEMBERED)
         self._listings: LRUCache[Digest, FileListing] = LRUCache(LISTINGS_REMEMBERED)
-        self._unlisted: TTLCache[bytes, type[Unlisted]] = TTLCache(FILES_REMEMBERED, ttl_seconds)
+        self._unlisted = TLRUCache[bytes, type[Unlisted]](FILES_REMEMBERED, self._unlisted_until)
+
+    def _unlisted_until(self, _request_hash: bytes, kind: type[Unlisted], now: float) -> float:
+        if kind is NeedsNoToken or not self._ttl_seconds:  # A repository can become gated at any time.
+            return now + self._ttl_seconds
+        return now + max(self._ttl_seconds, _UNLISTED_SECONDS)
 
     async def resolve(self, request: HubRequest, collapser: RequestCollapser) -> Resolution:
         """Get metadata from the hub or the cache on behalf of a peer, without a token.
