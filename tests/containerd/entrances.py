@@ -177,7 +177,7 @@ def running_site(folder: Path, programs: Programs, *options: str) -> Iterator[Si
         patch.setenv("HTTPS_PROXY", f"http://{ADDRESS}:{PROXY_PORT}")
         patch.setenv("NO_PROXY", ".test")
         patch.setattr(Programs, "environ", property(partial(_trusting, Programs.environ.fget, authority.ca)))
-        options = (*hosts, "--hosts", "_default", "--tag-ttl", "0s", *options)
+        options = (*hosts, "--hosts", "_default", *options)
         with running_fleet(folder, 2, *options, containerd=containerd, etc_hosts=folder / "hosts") as fleet:
             relays = Relays(fleet.registry.host, authority)
             relays.start()

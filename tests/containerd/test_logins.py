@@ -192,11 +192,34 @@ def test_pull_without_access_fails_as_without_peerd(puller: Puller, user: str | 
     assert puller.registry.asked(repository, "containerd/"), "containerd falls back to the registry"
 
 
-def test_public_image_needs_no_login(puller: Puller) -> None:
+def test_challenge_for_a_public_image_is_no_failure(puller: Puller) -> None:
+    """The node cannot know beforehand that the pod has no secret."""
     repository, image = publish(puller, "public", public=True)
-    with puller.node.counting("peerd_request_duration_seconds_count", 0, code="401"):
+    node = puller.node
+    warnings = node.program.logged("WARNING")
+    with node.counting("peerd_request_duration_seconds_count", 1, code="401"):
         puller.must_pull(image, repository, None)
-        assert puller.registry.asked(repository, "containerd/") == []
+    assert puller.registry.asked(repository, "containerd/") == []
+    pulls = json.loads(node.ask("/api/v1/pulls").body)["pulls"]
+    assert [one.get("error") for one in pulls if repository in (one.get("image") or "")] == [None]
+    assert "tokens.test" not in node.ask("/api/v1/findings").body.decode()
+    assert node.program.logged("WARNING") == warnings
+
+
+def test_each_pull_of_a_public_image_costs_one_token_and_one_request(puller: Puller) -> None:
+    repository, image = publish(puller, "repeated", public=True)
+    registry = puller.registry
+    puller.must_pull(image, repository, None)
+    tokens, sent = len(registry.uses), len(registry.sent)
+    puller.must_pull(image, repository, None)
+    assert (len(registry.uses) - tokens, registry.sent[sent:]) == (1, [f"/v2/{repository}/manifests/v1"])
+
+
+def test_pull_fails_as_soon_as_its_image_is_private(puller: Puller) -> None:
+    repository, image = publish(puller, "closed", public=True)
+    puller.must_pull(image, repository, None)
+    puller.registry.publish(repository, image)
+    assert puller.pull(repository, None).returncode != 0
 
 
 def test_tokens_expire_during_pull(puller: Puller) -> None:

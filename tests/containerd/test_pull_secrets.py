@@ -134,7 +134,7 @@ def test_right_password_costs_no_further_login_and_a_wrong_password_one(outage: 
 def test_no_secret_is_in_logs_errors_metrics_files_or_requests_between_nodes(outage: Cluster) -> None:
     assert outage.starts(outage.nodes[1], "password")
     places = {"traffic": bytes(outage.traffic), "errors": str([outage.errors, outage.containerd.log()]).encode()}
-    assert b'"grants"' in places["traffic"], "the relay sees what nodes tell each other about access"
+    assert b'"member"' in places["traffic"], "the relay sees what nodes tell each other about access"
     for node in outage.nodes:
         for path in ("/metrics/prometheus", "/api/v1/status", "/api/v1/findings", "/api/v1/pulls", "/api/v1/items"):
             reply = node.ask(path)

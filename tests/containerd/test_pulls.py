@@ -8,7 +8,9 @@ from pathlib import Path
 
 import pytest
 
+from app.access.rules.facts import content_id
 from app.cache.layout import Layout
+from app.content.key import ContentKey
 from tests.containerd.fleet import Fleet, Machine, running_fleet
 from tests.containerd.kubelet import pull_image
 from tests.support.needs import installed
@@ -106,8 +108,10 @@ def test_existing_image_is_shared_without_registry(fleet: Fleet, registry_state:
     image = build_image(seed=f"before {registry_state}", layers=2, layer_size=EXISTING_LAYER_BYTES)
     name = fleet.registry.publish(image, f"team/before-{registry_state}")
     fetch_before_peerd_starts(a, name)
-    record = Layout(a.cache_dir).access_record(hashlib.sha256(str(image.target).encode()).hexdigest())
-    a.node.program.wait_until(record.exists, "learning that the image is public")
+    content, facts = content_id(ContentKey.of_digest(image.target)), Layout(a.cache_dir).facts
+    a.node.program.wait_until(
+        lambda: any(content in file.read_text() for file in facts.glob("*.log")), "learning that the image is public"
+    )
     fleet.wait_until_advertised()
     b.host.limit_connection_attempts(3)  # That still takes longer than --mirror-timeout.
     away = fleet.registry.program.stopped() if registry_state == "stopped" else fleet.registry.host.unplugged()

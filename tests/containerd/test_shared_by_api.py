@@ -49,6 +49,7 @@ def site(new_folder: Callable[[], Path], running_containerd: Containerd) -> Iter
         "--cache-size",
         f"{8 * MIB}",
         "--no-prefetch",
+        "--air-gapped",
     )
     sockets = containerd.socket, folder / "none.sock"
     each = [["--insecure-peers", "--containerd-socket", str(socket)] for socket in sockets]

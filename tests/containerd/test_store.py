@@ -140,9 +140,11 @@ async def test_existing_images_are_advertised(environment: Environment, image: O
         for digest, data in image.blobs.items():
             assert environment.advertised.blobs[digest] == SharedBlob(digest, len(data), image.media_types[digest])
         assert environment.advertised.tags == {NAME: image.target, "example.local/test/app:latest": image.target}
-        resolution = await store.resolve(Name.of_tag("example.local", "test/app", "v1"))
+        name = Name.of_tag("example.local", "test/app", "v1")
+        resolution = await store.resolve(Name.of_imported(name))
         assert resolution == Resolution(len(image.blobs[image.target]), image.target, image.media_types[image.target])
-        assert await store.resolve(Name.of_tag("example.local", "test/app", "v2")) is None
+        for other in (name, Name.of_pulled(name), Name.of_imported(Name.of_tag("example.local", "test/app", "v2"))):
+            assert await store.resolve(other) is None
         keys = [ContentKey("url:x"), ContentKey.of_unverified(image.config, "h"), ContentKey.of_digest(image.config)]
         assert await store.find(keys) == Stat(len(image.blobs[image.config]), None, image.media_types[image.config])
         assert await store.find(keys[:2]) is None

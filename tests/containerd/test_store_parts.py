@@ -1,6 +1,7 @@
 """Parts of the store: bursts of events, checksums, differences between inventories."""
 
 import asyncio
+from dataclasses import replace
 
 import pytest
 from hypothesis import example, given
@@ -9,7 +10,7 @@ from hypothesis import strategies as st
 from app.cache import advertised
 from app.cache.hashing import checksum_of
 from app.containerd.store.content_store import ChunkChecksums, Coalescer
-from app.containerd.store.inventory import Change, Inventory, SharedBlob, difference
+from app.containerd.store.inventory import Inventory, SharedBlob, difference
 from app.content.digest import Digest
 from app.content.names import Name, Resolution
 
@@ -64,11 +65,15 @@ def test_flipped_bit_is_found(data: bytes, data_object: st.DataObject) -> None:
 
 DIGESTS = [Digest.of(bytes([number])) for number in range(5)]
 BLOBS = st.builds(SharedBlob, st.sampled_from(DIGESTS), st.integers(0, 2), st.sampled_from(["a", "b"]))
-INVENTORIES = st.builds(
-    Inventory,
-    st.lists(BLOBS).map(lambda blobs: {blob.digest: blob for blob in blobs}),
-    st.dictionaries(st.sampled_from("xyz"), st.sampled_from(DIGESTS)),
-)
+
+
+def inventory_of(blobs: list[SharedBlob], tags: dict[str, Digest]) -> Inventory:
+    by_digest = {blob.digest: blob for blob in blobs}
+    return Inventory(by_digest, {tag: digest for tag, digest in tags.items() if digest in by_digest})
+
+
+TAGS = st.dictionaries(st.sampled_from([f"r.test/app:{tag}" for tag in "xyz"]), st.sampled_from(DIGESTS))
+INVENTORIES = st.builds(inventory_of, st.lists(BLOBS), TAGS)
 
 
 @given(INVENTORIES, INVENTORIES)
@@ -85,11 +90,12 @@ def test_difference_of_inventories(before: Inventory, after: Inventory) -> None:
 
 
 def test_advertised_keys() -> None:
-    blob = SharedBlob(DIGESTS[0], 7, "type")
-    change = Change((blob,), (DIGESTS[1],), {"ghcr.io/org/app:v1": DIGESTS[0]}, ("ghcr.io/org/app:v0",))
-    names = {tag: Name.of_tag("ghcr.io", "org/app", tag) for tag in ("v0", "v1")}
-    old, new = ((name, Name.of_pulled(name)) for name in names.values())
-    assert change.added_keys() == [str(DIGESTS[0]), *(advertised.name(one.identity) for one in new)]
-    assert change.removed_keys() == [str(DIGESTS[1]), *(advertised.name(one.identity) for one in old)]
-    inventory = Inventory({DIGESTS[0]: blob}, change.tags_added)
-    assert inventory.resolutions() == dict.fromkeys(new, Resolution(7, DIGESTS[0], "type"))
+    """A pulled tag is replaced by an import. Neither has the name under which the registry's response is stored."""
+    tag, name = "ghcr.io/org/app:v1", Name.of_tag("ghcr.io", "org/app", "v1")
+    pulled, imported = (inventory_of([SharedBlob(digest, 7, "type")], {tag: digest}) for digest in DIGESTS[:2])
+    imported = replace(imported, not_pulled=frozenset({tag}))
+    change = difference(pulled, imported)
+    assert change.added_keys() == [str(DIGESTS[1]), advertised.name(Name.of_imported(name).identity)]
+    assert change.removed_keys() == [str(DIGESTS[0]), advertised.name(Name.of_pulled(name).identity)]
+    assert pulled.resolutions() == {Name.of_pulled(name): Resolution(7, DIGESTS[0], "type")}
+    assert imported.resolutions() == {Name.of_imported(name): Resolution(7, DIGESTS[1], "type")}

@@ -1,4 +1,4 @@
-"""How many requests upstream gets when many nodes resolve the same tag at the same time."""
+"""How many requests upstream gets when many nodes with `--trust-peer-tags` resolve a tag at the same time."""
 
 import asyncio
 import json
@@ -41,7 +41,7 @@ async def manifest(asked: Asked, wire: Wire) -> None:
 @pytest.fixture(scope="module")
 def nodes(cluster: Cluster, origin: Origin) -> list[Node]:
     origin.at(f"/v2/{REPOSITORY}/manifests/{DIGEST}", manifest)
-    return cluster(NODES, "--registry", f"{REGISTRY}={origin.url}")
+    return cluster(NODES, "--registry", f"{REGISTRY}={origin.url}", "--trust-peer-tags", "--tag-ttl=30s")
 
 
 def asked_for(tag: str, nodes: Sequence[Node], origin: Origin) -> int:

@@ -153,11 +153,10 @@ def test_unreadable_chunk_fails_only_one_request(tmp_path: Path, origin: Origin,
     assert [reply.correct for reply in replies] == [False, True, True]
 
 
-def test_namespace_header_is_respected(node: Node) -> None:
-    digest = made.digest_of(DATA)
-    own = f"/v2/team/app/blobs/{digest}"
+def test_namespace_header_is_respected(node: Node, origin: Origin) -> None:
+    own = origin.blob(DATA)
     assert node.ask(own, headers={"OCI-Namespace": "origin.test"}).headers["oci-namespace"] == "origin.test"
-    assert node.ask(own, headers={"OCI-Namespace": "127.0.0.1:9"}).headers["oci-namespace"] == "127.0.0.1:9"
+    assert node.ask(own, headers={"OCI-Namespace": "127.0.0.1:9"}).status == 404
 
 
 def comparable(reply: Reply, *but: str) -> tuple[object, ...]:

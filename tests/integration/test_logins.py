@@ -147,7 +147,7 @@ def test_cached_tag_requires_own_credential(node: Node, origin: Origin) -> None:
     before = len(origin.asked_for(tag)), len(origin.asked_for(by_digest))
     for _ in range(3):
         assert ask(node, f"{tag}?ns=token.test", "Bearer another-pods").body == manifest
-    assert (len(origin.asked_for(tag)), len(origin.asked_for(by_digest))) == (before[0] + 1, before[1] + 1)
+    assert (len(origin.asked_for(tag)), len(origin.asked_for(by_digest))) == (before[0] + 3, before[1])
     assert ask(node, f"{by_digest}?ns=token.test").status == 401
 
 

@@ -169,7 +169,7 @@ def test_first_response_reports_source_of_manifest(cluster: Cluster, origin: Ori
         data = manifest_of(f"source of {tag}")
         size += len(data)
         paths.append(f"/v2/source/manifests/{made.digest_of(data)}")
-        origin.at(paths[-1], file(data, Content_Type=MANIFEST))
+        origin.manifest("source", data)
     before = served_bytes(nodes[1])
     first, second = ({nodes[1].ask(f"{path}?ns=reg.test").headers["cache-status"] for path in paths} for _ in range(2))
     assert first == {"peerd; fwd=miss; detail=peer", "peerd; fwd=miss; detail=upstream"}

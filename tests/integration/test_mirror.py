@@ -311,7 +311,7 @@ def test_nodes_share_cached_blobs(cluster: Cluster, origin: Origin) -> None:
         asked = len(origin.asked_for(path))
         reply = nodes[1].ask(path)
         assert (reply.status, reply.body, reply.headers["x-ms-peerd-node"]) == (200, data, "node-2")
-        assert len(origin.asked_for(path)) == asked
+        assert [one.headers.get("range") for one in origin.asked_for(path)[asked:]] in ([], ["bytes=0-0"])
         seen.add(reply.headers["cache-status"])
     # The second node is the home of some blobs, and has downloaded these for the first node. It gets the others from
     # the first node.
