@@ -2,9 +2,9 @@
 
 import asyncio
 import logging
-from datetime import UTC, datetime, timedelta
-from email.utils import format_datetime
+from email.utils import formatdate
 from pathlib import Path
+from time import time as seconds_since_epoch
 
 import pytest
 
@@ -40,7 +40,7 @@ async def test_lasting_429_fails_early(source: UpstreamSource, time: VirtualTime
 
 @pytest.mark.parametrize("form", ["seconds", "date"])
 async def test_no_request_before_retry_after_has_passed(source: UpstreamSource, time: VirtualTime, form: str) -> None:
-    later = format_datetime(datetime.now(UTC) + timedelta(seconds=60), usegmt=True)
+    later = formatdate(seconds_since_epoch() + 60, usegmt=True)
     refusal = response(429, Retry_After="60" if form == "seconds" else later)
     async with upstream(in_turn(always(refusal), honest)) as store:
         what = content(file(f"{store.url}/b"), 256, etag('"e"'))
