@@ -17,7 +17,8 @@ SECONDS = 5
 
 @pytest.fixture(scope="module")
 def node(hub: Hub, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Node]:
-    with running_alone(tmp_path_factory.mktemp("node"), f"--hub=hf={hub.url}", "--upstream-allow=localhost:*") as node:
+    options = "--hub", f"hf={hub.url}", "--upstream-allow", "localhost:*"
+    with running_alone(tmp_path_factory.mktemp("node"), *options) as node:
         yield node
 
 

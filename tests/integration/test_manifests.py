@@ -259,4 +259,5 @@ def test_foreign_layers_are_downloaded_or_reported(nodes: list[Node], origin: Or
     assert f"skipped: foreign layer {made.digest_of(forbidden)}" in ended.stderr
     assert made.digest_of(given) not in ended.stderr.partition("skipped")[2]
     if kind == "preheat":
+        assert node.ask(f"/v2/{kind}/manifests/v1?ns=reg.test").body == manifest, "a pull begins"
         assert node.ask(f"/v2/{kind}/blobs/{made.digest_of(given)}?ns=reg.test").body == given
