@@ -9,21 +9,22 @@ from pathlib import Path
 
 import pytest
 
-from app.cache.layout import Layout
 from tests.access.world import basic
-from tests.keep.lists import QUICK, goals, wait, write_list
+from tests.keep.lists import QUICK, goals, peerd, wait, write_list
 from tests.releases.nodes import THIS_TREE, running_releases, wait_until_joined
 from tests.releases.upstream import ALICE, ALL_PARTS, BOB, NOT_FOUND, OUTAGE, UNAUTHORIZED, Repository
 from tests.support.made import content
 from tests.support.nodes import Node, end_node
+from tests.support.oci import CONFIG, descriptor, document
 from tests.support.origin import Origin, always, file
-from tests.support.releases import LAST_RELEASE
+from tests.support.releases import LAST_RELEASE, RELEASES
 from tests.upstream.conversation import response
 from tests.upstream.registry import write_auths
 
 pytestmark = pytest.mark.system
 
 ALWAYS_ASK = ("--tag-ttl", "0", "--consent-ttl", "0")
+FOREIGN_LAYER = "application/vnd.oci.image.layer.nondistributable.v1.tar+gzip"
 
 # Upstream's answer to a password for the layer, and the parts that the password still opens in an outage.
 REFUSALS = {
@@ -104,7 +105,7 @@ def test_each_refusal_keeps_its_reach(tmp_path: Path, origin: Origin) -> None:
 def test_closed_file_stays_closed_if_that_record_was_lost(tmp_path: Path, origin: Origin) -> None:
     target = f"/blobs/{origin.at('/file', file(b'public at first', ETag='1'))}"
     with running_releases(tmp_path, [LAST_RELEASE], *ALWAYS_ASK) as (node,):
-        records = Layout(node.cache_dir).records
+        records = node.cache_dir / "v2/consent"
         assert node.ask(target).status == 200
         shutil.copytree(records, tmp_path / "before")
         origin.at("/file", always(response(403)))
@@ -172,3 +173,33 @@ def test_image_that_was_kept_without_upstream_stays_closed(tmp_path: Path, origi
 
         wait(node, private.image)
         assert (private.parts_for(node, ALICE), private.parts_for(node)) == (ALL_PARTS, set())
+
+
+def test_forged_confirmation_counts_only_until_the_registry_can_be_asked(tmp_path: Path, origin: Origin) -> None:
+    """0.7.0 makes a private layer public, if a manifest pairs its digest with the URL of a file of the same size."""
+    private, config = Repository(origin, "private", {ALICE}), b"{}"
+    url = origin.at("/file", file(bytes(len(private.layer)), ETag='"1"'))
+    layers = [{**descriptor(FOREIGN_LAYER, private.layer), "urls": [url]}]
+    origin.manifest("team/app", document(config=descriptor(CONFIG, config), layers=layers), "1")
+    origin.blob(config)
+    path = origin.blob(private.layer, always(NOT_FOUND))
+    with running_releases(tmp_path, [RELEASES["0.7.0"]], "--registry", f"reg.test={origin.url}") as (node,):
+
+        def leaks(failure: bytes | None = None) -> tuple[bool, bool]:
+            """Whether a client without a password gets the layer from its repository, and from the forger's."""
+            private.trouble = failure
+            origin.at(path, always(failure or NOT_FOUND))
+            return private.gets(node, "layer"), node.ask(f"{path}?ns=reg.test").body == private.layer
+
+        assert private.parts_for(node, ALICE) == ALL_PARTS
+        peerd(node, "preheat", "reg.test/team/app:1")
+        assert leaks() == (True, True)
+
+        node.upgrade()
+
+        assert leaks(OUTAGE) == (False, True)
+        node.program.wait_until(lambda: leaks() == (False, False), "asking the registry")
+        assert leaks(OUTAGE) == (False, False)
+        node.upgrade()
+        assert leaks(OUTAGE) == (False, False)
+        assert private.gets(node, "layer", ALICE)

@@ -9,10 +9,11 @@ import pytest
 from tests.containerd.fleet import REGISTRY_NAME, Machine, running_fleet
 from tests.containerd.kubelet import pull_image
 from tests.releases.nodes import install, upgrade, wait_until_joined
+from tests.support.forked import forked_peerd
 from tests.support.nodes import end_node
 from tests.support.oci import build_image, image_of, random_layer
 from tests.support.registry import AUTHORIZATION, PASSWORD, USER
-from tests.support.releases import LAST_RELEASE
+from tests.support.releases import LAST_RELEASE, write_command
 
 pytestmark = pytest.mark.system
 
@@ -23,7 +24,8 @@ def pull(machine: Machine, name: str) -> None:
     pull_image(machine.containerd.socket, name, USER, PASSWORD)
 
 
-def test_each_node_prepares_what_the_other_has_pulled(tmp_path: Path) -> None:
+def test_each_node_pulls_what_the_other_has_pulled(tmp_path: Path) -> None:
+    """Nodes of different versions share no grants, so preparing may fail. That must not disturb the pull."""
     command = install(tmp_path / "peerd", LAST_RELEASE)
     with running_fleet(tmp_path, 2, "--prepare", f"{REGISTRY_NAME}/app", with_password=True, peerd=command) as fleet:
         for machine in fleet.machines:
@@ -39,16 +41,12 @@ def test_each_node_prepares_what_the_other_has_pulled(tmp_path: Path) -> None:
             name = fleet.registry.publish(image, "app", tag)
             fleet.wait_until_advertised()
             pull(first, name)
-            second.node.program.wait_for_log(f"{image.target} (prepared): ready")
-
-            served = second.node.settled_metric("peerd_served_bytes_total")
             pull(second, name)
-            assert second.node.settled_metric("peerd_served_bytes_total") - served < 10_000
             layer = image.layers[1]
-            assert fleet.registry.sent_of(str(layer)) == pytest.approx(len(image.blobs[layer]), abs=100)
+            assert round(fleet.registry.sent_of(str(layer)) / len(image.blobs[layer]), 2) <= 2
 
 
-def test_each_node_serves_the_base_that_the_other_has_skipped(tmp_path: Path) -> None:
+def test_upgraded_nodes_serve_the_base_that_the_other_has_skipped(tmp_path: Path) -> None:
     command = install(tmp_path / "peerd", LAST_RELEASE)
     with running_fleet(tmp_path, 2, with_password=True, peerd=command) as fleet:
         upgrade(fleet.machines[1].node, command)
@@ -64,6 +62,8 @@ def test_each_node_serves_the_base_that_the_other_has_skipped(tmp_path: Path) ->
         node = fleet.machines[1].node
         node.program.wait_until(lambda: confirmation in (line.target for line in fleet.registry.log()), "confirming")
         fleet.registry.program.end()
+        upgrade(fleet.machines[0].node, command)
+        wait_until_joined([machine.node for machine in fleet.machines])
 
         for target, node in targets.items():
             ask = partial(node.ask, f"{target}?ns={REGISTRY_NAME}", headers={"Authorization": AUTHORIZATION})
@@ -82,5 +82,10 @@ def test_copy_of_an_imported_image_stays_open(tmp_path: Path) -> None:
         end_node(importing.node)
 
         upgrade(other.node, command)
+        assert other.node.ask(target).status == 404, "an import stays on its node, unless the cluster is air-gapped"
+
+        end_node(other.node)
+        write_command(command, "env", "PEERD_AIR_GAPPED=true", forked_peerd())
+        other.node.program.start_again()
 
         assert other.node.ask(target).body == image.blobs[image.layers[0]]

@@ -40,22 +40,56 @@ def test_deleted_records_open_nothing_after_a_rollback(tmp_path: Path) -> None:
             assert served_by(node, scenario.strangers) == set()
 
 
-def test_release_serves_all_that_this_tree_has_stored(tmp_path: Path) -> None:
+def test_release_needs_no_download_of_what_this_tree_has_stored(tmp_path: Path) -> None:
     scenario = Scenario("127.0.126.2")
     release, this_tree = versions(tmp_path, scenario)
     authorized = scenario.granted | scenario.kept
     with scenario.upstreams(), this_tree() as node:
         wait(node, *scenario.keep_list)
         kept_bytes = node.metric("peerd_kept_bytes")
-        assert served_by(node, authorized | scenario.revoked) == {*authorized, *scenario.revoked}
-        revoke(node, scenario)
+        assert served_by(node, authorized) == authorized.keys()
     entries = set(Layout(tmp_path / "cache").contents())
 
     with release() as node:
-        wait(node, *scenario.keep_list)
-        assert node.metric("peerd_kept_bytes") == kept_bytes
-        assert_serves(node, scenario, set(authorized))
-    assert set(Layout(tmp_path / "cache").contents()) == entries
+        node.wait_for_metric("peerd_kept_bytes", kept_bytes)
+        assert served_by(node, scenario.strangers) == set()
+        with scenario.upstreams():
+            wait(node, *scenario.keep_list)
+            node.program.wait_until(lambda: served_by(node, authorized) == authorized.keys(), "asking upstream")
+        assert node.settled_metric("peerd_served_bytes_total", source="cache") > 1 << 20
+        assert node.metric("peerd_served_bytes_total", source="upstream") == 0
+    assert set(Layout(tmp_path / "cache").contents()) >= entries
+
+
+def test_what_is_revoked_after_the_upgrade_stays_revoked_after_a_rollback(tmp_path: Path) -> None:
+    """The release has stored the grants itself, also in the record of a kept copy."""
+    scenario = Scenario("127.0.126.4")
+    scenario.keep_list += [f"{scenario.url}/closed"]
+    release, this_tree = versions(tmp_path, scenario)
+    with scenario.upstreams():
+        with release() as node:
+            wait(node, *scenario.keep_list)
+            assert served_by(node, scenario.revoked) == scenario.revoked.keys()
+        with this_tree() as node:
+            revoke(node, scenario)
+
+    for run in (release, this_tree):
+        with run() as node:
+            assert served_by(node, scenario.revoked | scenario.strangers) == set()
+
+
+def test_denial_of_the_release_ends_the_grant_of_this_tree(tmp_path: Path) -> None:
+    """The release sees only denials, so it stores nothing that says what they are about."""
+    scenario = Scenario("127.0.126.5")
+    release, this_tree = versions(tmp_path, scenario)
+    with scenario.upstreams():
+        with this_tree(keeps=False) as node:
+            assert served_by(node, scenario.granted | scenario.revoked) == {*scenario.granted, *scenario.revoked}
+        with release(keeps=False) as node:
+            revoke(node, scenario)
+
+    with this_tree(keeps=False) as node:
+        assert_serves(node, scenario, set(scenario.granted))
 
 
 def test_what_the_release_stores_after_a_rollback_is_migrated(tmp_path: Path) -> None:

@@ -7,7 +7,7 @@ from tests.support.made import content, digest_of
 from tests.support.nodes import Node
 from tests.support.oci import CONFIG, LAYER, MANIFEST, descriptor, document
 from tests.support.origin import Origin, file
-from tests.upstream.conversation import Asked, Wire, response
+from tests.upstream.conversation import Asked, Wire, part, response
 
 UNAUTHORIZED = response(401, WWW_Authenticate='Basic realm="tests"')
 NOT_FOUND = response(404)
@@ -24,6 +24,7 @@ class Repository:
         readers: the credentials that may read it; None if it is public.
         refusals: the responses to some credentials, instead of the content.
         trouble: the response to all requests, instead of any other.
+        copies: how many times it has sent the layer.
     """
 
     origin: Origin
@@ -32,11 +33,14 @@ class Repository:
     registry: str = "reg.test"
     refusals: dict[str, bytes] = field(default_factory=dict)
     trouble: bytes | None = None
+    layer_size: int = 20_000
+    copies: float = 0.0
 
     def __post_init__(self) -> None:
-        config, layer = content(f"{self.name} config", 1000), content(f"{self.name} layer", 20_000)
+        config, layer = content(f"{self.name} config", 1000), content(f"{self.name} layer", self.layer_size)
         manifest = document(config=descriptor(CONFIG, config), layers=[descriptor(LAYER, layer)])
         self.image = f"{self.registry}/{self.name}:1"
+        self.layer = layer
         self.size = len(manifest) + len(config) + len(layer)
         self._paths = {
             "tag": f"/v2/{self.name}/manifests/1",
@@ -48,16 +52,16 @@ class Repository:
         for path in self._data:
             self.origin.at(path, self._answer)
 
-    def gets(self, node: Node, part: str, credential: str | None = None) -> bool:
+    def gets(self, node: Node, name: str, credential: str | None = None) -> bool:
         """Whether a client of a node gets the `tag`, the `manifest`, the `config` or the `layer`."""
-        path = self._paths[part]
+        path = self._paths[name]
         reply = node.ask(f"{path}?ns={self.registry}", headers={"Authorization": credential} if credential else {})
         assert (reply.status == 200) == (reply.body == self._data[path]), reply
         return reply.status == 200
 
     def parts_for(self, node: Node, credential: str | None = None) -> set[str]:
         """The parts that a client of a node gets."""
-        return {part for part in self._paths if self.gets(node, part, credential)}
+        return {name for name in self._paths if self.gets(node, name, credential)}
 
     async def _answer(self, asked: Asked, wire: Wire) -> None:
         if (answer := self.trouble or self.refusals.get(asked.authorization or "")) is not None:
@@ -67,6 +71,8 @@ class Repository:
             await wire.send(UNAUTHORIZED)
         else:
             data = self._data[asked.target]
+            if data is self.layer and asked.method == "GET":
+                self.copies += len(part(data, asked).partition(b"\r\n\r\n")[2]) / len(data)
             media_type = MANIFEST if "/manifests/" in asked.target else "application/octet-stream"
             await file(data, Content_Type=media_type, Docker_Content_Digest=digest_of(data))(asked, wire)
 
