@@ -129,8 +129,8 @@ def test_a_file_is_preheated_on_all_nodes(patient_nodes: list[Node], blob_store:
     assert {(node.done_bytes, node.total_bytes) for node in done.nodes} == {(len(data), len(data))}
     for node in patient_nodes:
         assert node.ask(f"/blobs/{url}").body == data
-    # One copy. Each node requests one byte with the signature, and two nodes another for the clients without one.
-    assert len(data) <= blob_store.sent_of("/preheated.bin") <= len(data) + len(patient_nodes) + 2
+    # One copy. Each node requests one byte with the signature, and another for its client without one.
+    assert len(data) <= blob_store.sent_of("/preheated.bin") <= len(data) + 2 * len(patient_nodes)
 
 
 def test_cached_content_is_not_fetched_again(
