@@ -150,11 +150,14 @@ class _OldStores:
     def _convert_lists(self) -> None:
         users = {(scope, text[4:]): text[:4] for scope, kind, text, _ in self._lines if kind == "user"}
         listed = {(scope, key) for scope, kind, key, _ in self._lines if kind in _OUTCOMES}
+        of_holders = {(scope, key) for scope, kind, key, _ in self._lines if kind == "holder"}
         for scope, kind, key, date in self._lines:
             if kind in _OUTCOMES:
                 self._scopes_of[key].add(scope)
                 self._users.setdefault(key, "pull" if kind == "one-pull" else users.get((scope, key[4:]), ""))
-                self._add_verdict(scope, _principal(key, scope), _OUTCOMES[kind], date=int(date))
+                # A holder's password has its access again once its denial is cleared.
+                outcome = "member" if kind == "cleared" and (scope, key) in of_holders else _OUTCOMES[kind]
+                self._add_verdict(scope, _principal(key, scope), outcome, date=int(date))
         pods = {(scope, text) for scope, kind, text, _ in self._lines if kind == "pod"}
         with_pods = {scope for scope, _ in pods}
         for scope, key in (one for one in sorted(listed) if one[0] in with_pods):
