@@ -60,13 +60,13 @@ async def test_node_takes_over_only_the_secret_that_it_has_served(authorizers: A
 
 @pytest.mark.system
 def test_secret_that_one_node_has_seen_works_on_all_nodes(tmp_path: Path, origin: Origin) -> None:
-    """That node has only the configuration. Later, it is gone, and so is the node that has downloaded the image."""
+    """That node has only the manifest. Later, it is gone, and so is the node that has downloaded the image."""
     monday, tuesday = basic("team", "monday"), basic("team", "tuesday")
     image = Repository(origin, "app", {monday, tuesday})
     options = ("--registry", f"reg.test={origin.url}", "--tag-ttl", "0", "--consent-ttl", "0")
     with running_nodes(tmp_path, 4, *options, *PATIENT) as (old, renewed, second, third):
         assert image.parts_for(old, monday) == ALL_PARTS
-        assert image.gets(renewed, "config", tuesday)
+        assert image.gets(renewed, "manifest", tuesday)
         wait_until_agreed([old, renewed, second, third])
         image.trouble = OUTAGE
         assert image.parts_for(second, tuesday) == ALL_PARTS

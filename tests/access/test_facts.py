@@ -7,6 +7,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from app.access.records.replication import FACTS_AT_ONCE
 from app.access.rules.facts import (
     CLOCKS_AGREE_MS,
     PASSWORDS_MAX,
@@ -23,6 +24,8 @@ from app.access.rules.facts import (
     on_own_clock,
     without_future,
 )
+from app.peer_rpc import calls
+from app.peer_rpc.documents import FactsMessage
 
 ALLOWED, MEMBER, VOUCHED, DENIED, HIDDEN, REFUSED, MISSING = Outcome
 HOUR_MS = 3_600_000
@@ -136,6 +139,16 @@ def test_made_up_credentials_displace_neither_a_grant_nor_a_revocation() -> None
 def test_grant_does_not_return_when_its_denial_is_displaced() -> None:
     of_alice = {said(MEMBER, 1), said(VOUCHED, 1), said(DENIED, 2), Contains("layer", "alice", 1)}
     assert surplus(*of_alice, Contains("layer", SOME_CREDENTIAL, 1), *many(MEMBER, PRINCIPALS_MAX, 10)) == of_alice
+
+
+def test_fullest_exchange_fits_into_one_message() -> None:
+    now, some_hash = 1_800_000_000_000, "f" * 32
+    for longest in (
+        Verdict(some_hash, VOUCHED, now, "user"),
+        Contains(some_hash, some_hash, now, 1 << 40, "f" * 16, to_pod=True),
+    ):
+        assert len(FactsMessage("f" * 64, now, (longest,) * FACTS_AT_ONCE).to_json()) < calls.FACTS.size_max
+    assert len(Outcome) * (PRINCIPALS_MAX + 1) < FACTS_AT_ONCE, "all verdicts are among them"
 
 
 # Clocks
