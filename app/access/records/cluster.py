@@ -220,12 +220,8 @@ class ClusterFacts:
             facts += [Contains(content, one, date, version.size, host) for one in viewers]
             if request.location.requester is Requester.POD:
                 facts.append(Contains(content, client.presented, date, to_pod=True))
-        if (
-            content
-            and needed_credential
-            and client.parent is not None
-            and self.of(request.repository).denies(client.parent)
-        ):
+        shows_access = content and needed_credential and request.parent and not request.parent.may_stay_public
+        if shows_access and client.parent is not None and self.of(request.repository).denies(client.parent):
             self._store.add(request.repository, [Verdict(client.parent, Outcome.ALLOWED, date, client.user)])
             self.replication.note_news(request.repository)
         is_news = identity != ANONYMOUS or was_refused or request.location.requester is Requester.POD
