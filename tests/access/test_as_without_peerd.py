@@ -24,7 +24,8 @@ from tests.access.world import ALICE, BOB, Image
 from tests.support import made
 from tests.support.nodes import PATIENT, running_nodes, wait_until_agreed
 from tests.support.oci import MANIFEST
-from tests.support.origin import Origin, file
+from tests.support.origin import Origin, always, file
+from tests.upstream.conversation import response
 
 OLD, NEW = Image.of("old"), Image.of("new")
 DIGEST = made.digest_of(OLD.manifest)
@@ -128,6 +129,17 @@ def test_each_client_gets_its_own_image_under_one_tag(
             assert (pull := Pull(node, "red/app", secret)).image(DIGEST) == OLD
             assert [pull.get(path) for path in NEW.by_digest] == [None, None]
         node.restart()
+
+
+def test_blocked_manifest_of_an_allowed_index_is_not_served(node: LocalNode, hub: TokenRegistry) -> None:
+    """Harbor lets an index pass, and blocks the vulnerable image in it."""
+    assert Pull(node, "red/app", ALICE).image() == OLD
+    node.restart()
+    hub.push("red/app", NEW)
+    hub.origin.at(f"/v2/red/app/{MANIFEST_PATH}", always(response(412)))
+
+    assert (pull := Pull(node, "red/app", ALICE)).image() == NEW
+    assert pull.get(MANIFEST_PATH) is None
 
 
 def test_removed_member_gets_only_the_public_image_of_its_repository(node: LocalNode, hub: TokenRegistry) -> None:

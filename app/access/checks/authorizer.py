@@ -140,9 +140,11 @@ class Authorizer:
                 allowed = decide(known, client)
                 if not isinstance(allowed, Allowed) or allowed.proof is None or allowed.proof.date == UNDATED:
                     continue
-                # A former member may still get a public manifest, which renews no membership.
+                # A former member may still get a public manifest, which renews no membership. And a registry may
+                # block one manifest of an index, as Harbor does for a vulnerable image.
                 is_member = known.facts.date(client.presented, [Outcome.MEMBER]) > now_ms() - 1000 * self.ttl_seconds
-                if not (is_member or isinstance(cached, Authorized) or known.facts.shown(known.content, PUBLIC)):
+                is_covered = is_member and not isinstance(request.location, ManifestInRegistry)
+                if not (is_covered or isinstance(cached, Authorized) or known.facts.shown(known.content, PUBLIC)):
                     continue
                 size = allowed.proof.size
             lookup.use(identity)
