@@ -101,7 +101,8 @@ def test_what_the_release_stores_after_a_rollback_is_migrated(tmp_path: Path) ->
         with release() as node:
             wait(node, *scenario.keep_list)
             kept_bytes = node.metric("peerd_kept_bytes")
-            assert served_by(node, scenario.granted) == scenario.granted.keys()
+            # One at a time. If an anonymous request is slow, the release does not learn that the content is public.
+            assert all(request.is_served_by(node) for request in scenario.granted.values())
             revoke(node, scenario)
 
     with this_tree() as node:
