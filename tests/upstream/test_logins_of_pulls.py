@@ -8,7 +8,8 @@ import pytest
 
 from app.content.location import Login, ManifestInRegistry
 from app.content.pull_token import PullToken
-from app.errors import LoginWanted, PeerdError, UpstreamDenied
+from app.errors import LoginWanted, PeerdError, UpstreamDenied, UpstreamDown
+from tests.support.ports import free_port
 from tests.upstream.conversation import Asked, Wire, response
 from tests.upstream.registry import Registry, TokenServer, basic, blob, manifest
 
@@ -51,6 +52,16 @@ async def test_challenge_is_remembered_for_a_minute(with_tokens, time) -> None:
         time.now += pause
     expected = [None, "Bearer token-1", "Bearer token-2", None, "Bearer token-3"]
     assert [one.authorization for one in store.asked] == expected
+
+
+async def test_challenge_is_forgotten_if_its_token_server_is_down(with_tokens) -> None:
+    registry = Registry(accepts=TOKENS)
+    source, _, _ = await with_tokens(TokenServer(), registry)
+    working, registry.challenge = registry.challenge, f'Bearer realm="http://127.0.0.1:{free_port()}/token"'
+    with pytest.raises(UpstreamDown):
+        await source.manifest_stat(beginning(), client_only=True)
+    registry.challenge = working
+    await source.manifest_stat(beginning(), client_only=True)
 
 
 async def test_challenge_of_one_repository_is_not_used_for_another(with_tokens) -> None:

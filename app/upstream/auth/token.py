@@ -43,6 +43,7 @@ from app.errors import (
     PeerdError,
     UpstreamBlocked,
     UpstreamDenied,
+    UpstreamDown,
     UpstreamForbidden,
     UpstreamUnavailable,
     anew,
@@ -227,6 +228,11 @@ class Tokens:
     def _key_of_latest(self, scope: LoginScope) -> str:
         return f"latest {self._key_of_secret(scope)}"
 
+    def _key_of_challenge(self, scope: LoginScope) -> str:
+        # With the path, because a host may have the repository in several projects, each with its own challenge.
+        anonymous = replace(scope, client_credential=None, client_only=True, provided=())
+        return f"{self.key(anonymous)} {scope.url.target.rsplit('/', 2)[0]}"
+
     def state(self, scope: LoginScope) -> LoginState:
         """Return the state of the login for `scope`."""
         login = self._remembered(scope)
@@ -238,9 +244,7 @@ class Tokens:
         If the registry has just asked for a token, the first request without `Authorization` gets that response again
         without being sent.
         """
-        # With the path, because a host may have the repository in several projects, each with its own challenge.
-        anonymous = replace(scope, client_credential=None, client_only=True, provided=())
-        key = f"{self.key(anonymous)} {scope.url.target.rsplit('/', 2)[0]}"
+        key = self._key_of_challenge(scope)
         repeated_challenge = [] if scope.url.headers else list(filter(None, [self._challenges.get(key)]))
 
         async def watched(hop: Hop) -> UpstreamResponse:
@@ -412,7 +416,12 @@ class Tokens:
         async def send(method: str, hop: Hop, **more: Any) -> UpstreamResponse:
             if credential is not None:  # A token server may also stall or disconnect one account.
                 self._note_login(scope, has_failed=True)
-            response = await self._client.send(method, hop, body_bytes_max=_TOKEN_BYTES_MAX, **more)
+            try:
+                response = await self._client.send(method, hop, body_bytes_max=_TOKEN_BYTES_MAX, **more)
+            except UpstreamDown:
+                # The registry may be down too, or name another server by now. Only a request to it can show that.
+                self._challenges.pop(self._key_of_challenge(scope), None)
+                raise
             if credential is not None:
                 self._note_login(scope, has_failed=response.status == 429 or response.status >= 500)
             return response
