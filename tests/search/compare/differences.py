@@ -251,6 +251,13 @@ def _remembered_certificate(one: Difference) -> bool:
     return one.aspect == "cause" and is_untrusted and bool(one.changes) and "is not trusted" in one.with_peerd.error
 
 
+def _cached_layer(one: Difference) -> bool:
+    """The registry still gives this client the manifest, and has since begun to refuse only the layer."""
+    is_allowed = _was_public(one) or one.pull.password == "right"
+    is_only_layer = bool(one.changes) and all(change.step == "bytes" for change in one.changes)
+    return _is_served_anyway(one) and not one.situation.is_file and is_allowed and is_only_layer
+
+
 def _node_is_down(one: Difference) -> bool:
     return one.aspect == "cause" and one.pull.peerd == "restarts" and "127.5.0.1" in one.with_peerd.error
 
@@ -272,7 +279,7 @@ def _no_ranges(one: Difference) -> bool:
 
 
 INTENDED: dict[str, Callable[[Difference], bool] | None] = {
-    "Recent changes": _remembered_certificate,
+    "Recent changes": lambda one: _remembered_certificate(one) or _cached_layer(one),
     "Outages": _outage,
     "No pull secret during an outage": _no_secret_in_outage,
     "Kept images that are deleted": None,

@@ -39,11 +39,15 @@ CONTENT_BYTES = 100_000
 _STORED_BYTES = 1 << 20
 """containerd writes this many at once."""
 
-# Longer than nodes remember a tag, a consent or a refusal, and than they take to advertise content.
 _PAUSE_SECONDS = 2.5
+"""Longer than nodes remember a refusal, and than they take to advertise content."""
+
+_FILE_PAUSE_SECONDS = 6.5
+"""Longer than nodes use upstream's response for a file."""
+
 _REPORT_SECONDS_MAX = 30.0
 _OPTIONS = (
-    *("--tag-ttl", "1s", "--consent-ttl", "1s", "--chunk-size", "64KiB", "--hub", "hf=http://127.0.0.1:9"),
+    *("--chunk-size", "64KiB", "--hub", "hf=http://127.0.0.1:9"),
     *("--mirror-timeout", "30s"),  # So that a busy machine makes no difference.
     *("--upstream-allow", f"*-origin.{DOMAIN}", "--upstream-allow", f"*-store.{DOMAIN}"),
     *("--upstream-allow", f"*-auth.{DOMAIN}", "--hosts", "_default"),
@@ -109,7 +113,7 @@ class Machines:
             results[number] = Result(*pull(step, sites, with_peerd=with_peerd), traffic)
             traffic.cost.silence = self.clock.seconds - began  # containerd shows no bytes, and these few take no time.
             if with_peerd and (number + 1 < len(situation.history) or not situation.is_file):
-                time.sleep(_PAUSE_SECONDS)
+                time.sleep(_FILE_PAUSE_SECONDS if situation.is_file else _PAUSE_SECONDS)
             if not situation.is_file:
                 expected = reported[step.machine] + results[number].bypassed_bytes
                 total = self._reported(step.machine, sites[0].name, expected)

@@ -104,7 +104,7 @@ FAULTS = {
     ),
     "wait-trusts-an-old-list": _fault(4, {"wait all"}, ("keep/status.py", "self._kept.is_outdated(identity)", "False")),
     "access-belongs-to-a-password": _fault(
-        4,
+        3,
         {"list team/app:1", "delete team/app:1", "list before delete", "delete before renew_password"},
         ("access/rules/decision.py", "return self.is_node and not self.is_for_other_hosts", "return False"),
     ),
@@ -126,7 +126,7 @@ FAULTS = {
         ("keep/kept_copies.py", "for one, kept_copy in replaced.items():", "for one, kept_copy in ():"),
     ),
     "first-manifest-stands-for-all": _fault(
-        2, {"list", "lose", "open/app:all"}, ("keep/registry_check.py", "for part in parts:", "for part in ():")
+        3, {"list", "lose", "open/app:all"}, ("keep/registry_check.py", "for part in parts:", "for part in ():")
     ),
     "any-platform-is-a-copy": _fault(
         3,
