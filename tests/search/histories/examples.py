@@ -511,13 +511,6 @@ EXAMPLES = {
         _step("pull", "c", None, FILE, then=1),
         _step("kill", "c"),
     ),
-    "only-node-of-a-file-has-a-full-disk": _history(
-        _step("pull", "c", None, FILE, then=2),
-        _step("make_private", repository_of(FILE)),
-        _step("fill", "c", "full"),
-        _step("pull", "c", None, FILE, then=1),
-        _step("kill", "c"),
-    ),
     "facts-are-lost-in-an-outage": _history(
         _step("pull", "c", "alice", CLOSED, then=2),
         _step("outage", "502"),

@@ -151,7 +151,10 @@ FAULTS = {
         ("access/records/principals.py", "in_parent = None if parent is None", "in_parent = None if True"),
     ),
     "closing-needs-a-record": _fault(
-        2, {"files/data", "full", "kill"}, ("access/records/fact_files.py", "in facts if not one[1].is_grant", "in ()")
+        2,
+        {"files/data", "full", "kill"},
+        ("access/records/fact_files.py", "in facts if not one[1].is_grant", "in ()"),
+        ("peer_rpc/access_facts.py", "[member.name for member in self._knowing(scope, principal)]", "[]"),
     ),
     "manifest-needs-the-disk": _fault(
         4,
@@ -161,7 +164,11 @@ FAULTS = {
     "closed-model-is-ready": _fault(
         4,
         {"list", "org/model", "502", "pull"},
-        ("access/background/dry_run.py", "is_deleted=not self", "is_by_digest=True, is_deleted=not self"),
+        (
+            "access/background/dry_run.py",
+            "Facts(self.facts.local.report(question).facts)",
+            "Facts(one for one in self.facts.local.report(question).facts if one.is_grant)",
+        ),
     ),
     "only-holders-name-a-tag": _fault(
         5,
@@ -343,7 +350,7 @@ FOUND_BY = {
     "empty-file-is-a-list": "list-is-empty-for-a-moment",
     "typo-voids-the-list": "nodes-restart-with-a-typo-in-the-list",
     "refusal-covers-one-url": "token-is-refused-at-another-endpoint",
-    "closing-needs-a-record": "only-node-of-a-file-has-a-full-disk",
+    "closing-needs-a-record": "file-is-closed-on-a-full-disk",
     "manifest-needs-the-disk": "pod-starts-on-a-full-disk",
     "closed-model-is-ready": "model-is-closed-before-an-outage",
     "only-holders-name-a-tag": "image-is-listed-after-its-deletion",
