@@ -247,6 +247,7 @@ FAULTS = {
         9,
         {"starts", "tried in: has no token server"},
         ("upstream/source.py", "if not is_registry or (", "if True or ("),
+        ("access/checks/fallbacks.py", "isinstance(error, TimeoutError) or not is_refusal(error)", "False"),
     ),
     "firewall-denies-a-tag": _fault(
         9,
@@ -291,6 +292,7 @@ FAULTS = {
         10,
         {"parity", "read group/app"},
         ("access/rules/decision.py", "if facts.is_member(principal) else", "if True else"),
+        ("access/rules/decision.py", "if is_denied(known, client):", "if False:"),  # A 404 would hide the fault.
     ),
     "public-is-for-ever": _fault(
         11,

@@ -102,6 +102,7 @@ EXAMPLES = {
         _start("a", None, f"{GROUP}:1"),
         _start("b", "alice", f"{GROUP}:1"),
         _start("b", "alice", GROUPED),
+        _step("resolve", ALL, None, f"{GROUP}:1", "local"),
         _step("read", ALL, None, f"{GROUP}:1", GROUP, "local"),
         _start("a", None, f"{GROUP}:1"),
     ),

@@ -32,7 +32,7 @@ class WorldOfParity(World):
 
     def __init__(self, history: History, folder: Path, counts: Counts, defects: list[str]) -> None:
         super().__init__(history, folder, counts, defects)
-        self.is_air_gapped = history.is_air_gapped
+        self.is_air_gapped, self.asks_few = history.is_air_gapped, history.asks_few
         self.parity = Parity(self)
         self._local_images: list[Version] = []
         self._tried: dict[tuple[str | None, Wanted], None] = {}

@@ -155,7 +155,9 @@ class Parity:
             self.check_part(visit, scope_of(wanted.host, wanted.repository), digest, began, is_in_outage=True)
         if owed := self._owed(visit, pull):
             newest = max(owed, key=lambda one: one.number)
-            may_be_older = wanted.tag in visit.machine.listed or got in self._names_in_mirrors()
+            # A node that asks only a few peers may not hear of the newest version.
+            is_newest_known = wanted.tag not in visit.machine.listed and not self._world.asks_few
+            may_be_older = not is_newest_known or got in self._names_in_mirrors()
             if got is None or (got.number < newest.number and not (may_be_older or self._has_local_name(visit, pull))):
                 violation = Violation(12, f"{what}, although the same secret has got {newest} through peerd")
                 self._world.excuse(violation, self._limit_of_name(wanted.tag))
