@@ -289,7 +289,7 @@ FAULTS = {
         ("access/records/local.py", "return asked in sources or not public.isdisjoint(sources)", "return True"),
     ),
     "anonymous-client-is-a-member": _fault(
-        10,
+        11,
         {"parity", "read group/app"},
         ("access/rules/decision.py", "if facts.is_member(principal) else", "if True else"),
         ("access/rules/decision.py", "if is_denied(known, client):", "if False:"),  # A 404 would hide the fault.
