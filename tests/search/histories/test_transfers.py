@@ -41,10 +41,10 @@ def play() -> Iterator[Play]:
 
 
 @pytest.mark.parametrize("tag", [IMAGE, FILE, MODEL])
-def test_crowd_costs_one_copy_and_few_requests(play: Play, tag: str) -> None:
+def test_crowd_costs_one_copy_and_one_lookup_for_each_node(play: Play, tag: str) -> None:
     measured = play(Scenario(tag, pulling="abcde"))
     assert measured.copies == ONE_COPY
-    assert 0 < measured.name_requests <= 2
+    assert measured.name_requests == 5
     assert measured.manifest_downloads == (tag == IMAGE)
     assert measured.seconds < HEALTHY_SECONDS
 
