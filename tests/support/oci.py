@@ -105,8 +105,13 @@ def layer(files: Mapping[str, bytes]) -> bytes:
     return buffer.getvalue()
 
 
-def image_of(layers: Sequence[bytes], *, label: str, compressed: Sequence[bytes] = ()) -> OciImage:
-    """An image with these layers. Their gzip files are `compressed`, or else have no compression, which is faster."""
+def image_of(
+    layers: Sequence[bytes], *, label: str, compressed: Sequence[bytes] = (), types: Sequence[str] = ()
+) -> OciImage:
+    """An image with these layers. Their blobs are `compressed`, or else gzip without compression, which is faster.
+
+    `types` are the media types of the blobs, if not all are gzip.
+    """
     blobs: dict[Digest, bytes] = {}
     media_types: dict[Digest, str] = {}
 
@@ -116,7 +121,8 @@ def image_of(layers: Sequence[bytes], *, label: str, compressed: Sequence[bytes]
         blobs[digest], media_types[digest] = data, media_type
         return described
 
-    packed = [put(LAYER, data) for data in compressed or [gzip.compress(tar, 0, mtime=0) for tar in layers]]
+    compressed = compressed or [gzip.compress(tar, 0, mtime=0) for tar in layers]
+    packed = list(map(put, types or [LAYER] * len(compressed), compressed))
     own = _manifest(put, "amd64", packed, [made.digest_of(tar) for tar in layers], config={"Labels": {"label": label}})
     foreign = descriptor(MANIFEST, b"foreign") | {"platform": {"architecture": "s390x", "os": "linux"}}
     put(INDEX, document(INDEX, manifests=[own, foreign]))
