@@ -33,6 +33,9 @@ AHEAD_BYTES = 16 << 20
 That hides the time until its first byte. An earlier start would take bandwidth from the layer that is needed first.
 """
 
+STARVED_SECONDS_MIN = 0.25
+"""Shorter waits for CPU time may be chance, because little has happened when the first layer begins."""
+
 READ_BYTES = 256 << 10
 GROWTH_POLL_SECONDS = 0.01
 
@@ -137,7 +140,7 @@ class ArrivingLayers:
     def _is_starved(self) -> bool:
         """Return whether peerd has been short of CPU time during this pull. containerd then decompresses faster."""
         before, now = self._cpu_at_start, read_cpu()
-        return before is not None and now is not None and now.starved_seconds_since(before) > 0
+        return before is not None and now is not None and now.starved_seconds_since(before) >= STARVED_SECONDS_MIN
 
 
 def _pieces(file: OpenFile, blob: BlobDescriptor, stop: threading.Event, *, decompresses: bool) -> Iterator[bytes]:
