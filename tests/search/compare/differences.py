@@ -174,7 +174,8 @@ def _no_secret_in_outage(one: Difference) -> bool:
 
 def _fails_only_by_digest(one: Difference) -> bool:
     statuses = {change.status for change in one.changes if change.step == "manifest"}
-    fails = bool(statuses if _was_public(one) else statuses - {401, 403, 412})
+    is_cached = not one.with_peerd.traffic.manifests
+    fails = bool(statuses if _was_public(one) or is_cached else statuses - {401, 403, 412})
     is_pulled = one.aspect == "outcome" and one.without.got is None and one.pull.what == "tag"
     return is_pulled and fails and (_was_public(one) or one.pull.password == "right")
 
