@@ -3,6 +3,7 @@
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
+from itertools import chain
 
 from app.access.records.peers import Question, Report
 from app.access.records.store import FactStore, now_ms
@@ -111,7 +112,8 @@ class LocalFacts:
             yield Contains(content, IMPORTER, UNDATED)
         # The node may have written the blob into containerd for another repository. A pull labels it without a
         # download.
-        if any(other != scope for other in self.store.scopes_with(content)):
+        others = (self.store.of(other).about(content) for other in self.store.scopes_with(content) if other != scope)
+        if any(map(_may_be_download, chain.from_iterable(others))):
             return
         for image in (image for image in images if digest in image.from_repository):
             is_public = self.store.of(scope).shown(content_id(ContentKey.of_digest(image.root)), PUBLIC) is not None
@@ -203,3 +205,8 @@ class LocalFacts:
         digests.update(filter(None, (entry.meta.digest for entry in self._cache)))
         keys = [*(entry.meta.key for entry in self._cache), *map(ContentKey.of_digest, digests)]
         return {*images, *self._kept.scopes()}, set(map(content_id, keys))
+
+
+def _may_be_download(fact: Fact) -> bool:
+    """Return whether a fact may stand for a download by this node. The records of earlier releases do not say."""
+    return isinstance(fact, Contains) and (fact.shown_to == DOWNLOADER or fact.date == UNDATED)
