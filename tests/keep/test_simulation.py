@@ -87,6 +87,9 @@ class Node:
     def drop_downloads(self) -> None:
         pass
 
+    def save_if_due(self) -> None:
+        pass
+
     def end_take_overs(self) -> None:
         pass
 

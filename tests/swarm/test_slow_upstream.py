@@ -5,6 +5,7 @@ import json
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
+from cachetools import LRUCache
 from starlette.requests import Request
 
 from app.content.digest import Digest
@@ -59,7 +60,7 @@ def question() -> tuple[Request, bytes]:
 @in_virtual_time
 async def test_response_is_202_while_upstream_is_slow() -> None:
     upstream = Upstream(2.5 * ASK_AGAIN_SECONDS)
-    handler = _answering(upstream.answer)
+    handler = _answering(upstream.answer, LRUCache(1))
     for asked in (1, 2):
         statuses = [(await handler(*question())).status_code for _ in range(3)]
         assert statuses == [202, 202, 200]

@@ -27,6 +27,7 @@ from app.containerd.store.snapshots import NO_MOUNTS, Mounts, Snapshots
 from app.content.digest import Digest
 from app.content.manifest_document import BlobDescriptor
 from app.errors import Unobtainable
+from app.linux import F_SETPIPE_SZ
 
 MEDIA_TYPE = "application/vnd.peerd.pipe.v1"
 PIPE_NAME = "layer.pipe"
@@ -134,5 +135,5 @@ def _write(pipe: BinaryIO, pieces: Pieces, stop: threading.Event) -> None:
     """Write `pieces` into a pipe, and close it. Blocks. If the reader leaves, containerd's response has the reason."""
     with suppress(BrokenPipeError), pipe:
         os.set_blocking(pipe.fileno(), True)
-        fcntl.fcntl(pipe, fcntl.F_SETPIPE_SZ, PIPE_BYTES)
+        fcntl.fcntl(pipe, F_SETPIPE_SZ, PIPE_BYTES)
         pipe.writelines(pieces(stop))

@@ -58,7 +58,7 @@ FAULTS = {
         3, {"list files/data:1", "outage page"}, ("content/login_pages.py", "may_be_html=not files", "may_be_html=True")
     ),
     "pod-is-a-local-client": _fault(
-        1, {"read_in_pod"}, ("assembly.py", "replace(node, access=access_control.pod_access,", "replace(node,")
+        1, {"read_in_pod"}, ("assembly.py", "node, access=access_control.pod_access,", "node,")
     ),
     "refusal-covers-only-its-headers": _fault(
         2,
@@ -209,7 +209,7 @@ FAULTS = {
         ("access/records/local.py", " if digest in image.from_repository", ""),
         (
             "access/records/local.py",
-            "if any(other != scope for other in self.store.scopes_with(content)):",
+            "if any(map(_may_be_download, chain.from_iterable(others))):",
             "if False:",
         ),
     ),
@@ -219,7 +219,7 @@ FAULTS = {
         ("containerd/store/inventory.py", "sources[one] == {source}", "source in sources[one]"),
         (
             "access/records/local.py",
-            "if any(other != scope for other in self.store.scopes_with(content)):",
+            "if any(map(_may_be_download, chain.from_iterable(others))):",
             "if False:",
         ),
     ),
