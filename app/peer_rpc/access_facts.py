@@ -80,7 +80,9 @@ class FactsClient(AccessPeers):
             *live_members.owners(chunk_hash(question.key.text, 0)),
             *filter(None, map(self.peers.gossip.member, holders)),
         } - {live_members.me}
-        found = await self._each(members, question)
+        # While upstream responds, a pull must not wait for the same silent peer twice.
+        skipped = () if question.is_for_outage else self.peers.ranking.failing()
+        found = await self._each((one for one in members if one.name not in skipped), question)
         silent = set(self.peers.advertising(_texts_of_copies(question))) - found.keys()
         is_unknown = not silent.isdisjoint(members) or len(silent) > ASKED_MAX or bool(silent and not found)
         return reduce(operator.or_, found.values(), _UNKNOWN_COPY if is_unknown else Report())

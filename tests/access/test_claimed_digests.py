@@ -3,12 +3,14 @@
 import asyncio
 import threading
 from concurrent.futures import ThreadPoolExecutor
+from dataclasses import replace
 from pathlib import Path
 from unittest.mock import patch
 
 import pytest
 
 from app.access.checks.authorizer import STILL_PUBLIC_MS
+from app.access.records.peers import Question
 from app.access.records.store import now_ms
 from app.access.rules.decision import ANONYMOUS
 from app.access.rules.facts import DOWNLOADER, PUBLIC, Contains, content_id
@@ -91,3 +93,15 @@ async def test_pulls_with_a_secret_notice_that_a_repository_has_become_private(a
     assert await node.pulls(model.ALICE)
 
     assert await authorizers.in_outage(ANONYMOUS, model.ALICE) == [False, True]
+
+
+async def test_forged_pull_on_a_node_with_the_layer_does_not_change_its_origin(authorizers: model.Authorizers) -> None:
+    """containerd then labels the layer with both hosts."""
+    node = authorizers.node()
+    image = replace(model.held_image(model.MANIFEST, model.LAYER), labelled=frozenset(), from_host=frozenset())
+    node.hold(image, replace(image, location=replace(image.location, registry="own.test")))
+    download = Question(model.SCOPE, ContentKey.of_digest(model.LAYER), model.HOST)
+
+    node.facts.local.note_use(download, is_here=False, is_vouched=False)
+
+    assert [node.facts.local.vouches(model.LAYER, host) for host in (model.HOST, "own.test")] == [True, False]

@@ -14,6 +14,7 @@ from app.content.digest import Digest
 from app.content.key import ContentKey
 from app.content.location import BlobInRegistry
 from app.content.manifest_document import BlobDescriptor
+from app.content.names import Name
 from app.content.requester import Requester
 from app.errors import PeerdError, UpstreamBlocked, UpstreamDenied, UpstreamDown, UpstreamUnavailable
 from app.resolver.manifests import FoundManifest
@@ -190,6 +191,8 @@ async def test_label_on_a_prepared_layer_proves_nothing(authorizers: Authorizers
     authorizers.registry.sizes = {ALICE: SIZE, BOB: SIZE}
     assert await source.admits(LAYER, BOB, repository="other/app")
     assert await node.may_copy(LAYER, repository="other/app")
+    download = Question(Name.of_scope(f"{HOST}/other/app"), ContentKey.of_digest(LAYER), HOST)
+    node.facts.local.note_use(download, is_here=False, is_vouched=True)
     assert await node.admits(MANIFEST, ALICE)
     node.hold(held_image(MANIFEST, LAYER))
     authorizers.begin_outage()

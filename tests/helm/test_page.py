@@ -20,10 +20,11 @@ BLOCKS = {
     for number, block in enumerate(page.blocks("yaml"), 1)
     if not block.startswith("apiVersion:")  # Objects for kubectl.
 }
-# Two files for `--config`, and parts of containers and of network policies.
+# Two files for `--config`, and parts of containers, network policies and node classes.
 NOT_VALUES = {
     "docs/configuration.md 1",
     "docs/platforms.md 3",
+    "docs/large-images.md 1",
     "docs/models.md 2",
     "docs/models.md 3",
     "docs/files.md 3",

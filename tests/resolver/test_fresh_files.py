@@ -1,6 +1,7 @@
 """When a node asks upstream about a file again."""
 
 import json
+import time
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -47,6 +48,7 @@ def test_no_cache_asks_upstream(origin: Origin, node: LocalNode, headers: dict[s
     path = f"/snapshot/{len(headers)}"
     url = f"{origin.url}{path}"
     assert body(node, url, headers) == 404
+    time.sleep(0.01)  # Within one millisecond, the 404 would count as the newer response.
     origin.at(path, version(1))
     assert body(node, url, headers | NO_CACHE) == b"v1"
     origin.at(path, version(2))

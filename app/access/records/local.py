@@ -10,6 +10,7 @@ from app.access.records.store import FactStore, now_ms
 from app.access.repositories import Repositories
 from app.access.request import Kept
 from app.access.rules.facts import (
+    ABOUT_OWN_COPY,
     DOWNLOADER,
     IMPORTER,
     PUBLIC,
@@ -146,18 +147,29 @@ class LocalFacts:
             for fact in known.about(content)
             if isinstance(fact, Contains)
         ]
+        downloads = {fact.host: fact.date for _, fact in claims if fact.shown_to == DOWNLOADER}
+        sources |= self._sources_in_containerd(digest, held, downloads)
+        since = now_ms() - PUBLIC_MS
+        public = {fact.host for known, fact in claims if fact.shown_to == PUBLIC and known.is_public_since(since)}
+        return asked in sources or not public.isdisjoint(sources)
+
+    def _sources_in_containerd(
+        self, digest: Digest, held: Sequence[SharedImage], downloads: Mapping[str, int]
+    ) -> set[str]:
+        """Return the hosts from which containerd has a blob. `downloads` has the dates of its `DOWNLOADER` facts.
+
+        A pull labels a blob that containerd already has, so labels count only if this node knows no better.
+        """
+        if downloads:
+            pulled = {self.host_id(image.location.registry) for image in held} & downloads.keys()
+            return {max(pulled, key=downloads.__getitem__)} if pulled else set()
         # A blob that is older than its image may have got its label without a download. But it is usually the base
         # layer of an earlier version, so the label counts unless any client could be running the host.
-        labelled = {
+        return {
             self.host_id(image.location.registry)
             for image in held
             if digest in (image.labelled if self._is_listed(image.location.registry) else image.from_host)
         }
-        if {fact.host for _, fact in claims if fact.shown_to == DOWNLOADER} <= labelled:  # See `implied`.
-            sources |= labelled
-        since = now_ms() - PUBLIC_MS
-        public = {fact.host for known, fact in claims if fact.shown_to == PUBLIC and known.is_public_since(since)}
-        return asked in sources or not public.isdisjoint(sources)
 
     def note_use(self, question: Question, *, is_here: bool, is_vouched: bool) -> None:
         """Record that a request is served from the cluster's copy of a blob, of which this node may have all."""
@@ -209,4 +221,4 @@ class LocalFacts:
 
 def _may_be_download(fact: Fact) -> bool:
     """Return whether a fact may stand for a download by this node. The records of earlier releases do not say."""
-    return isinstance(fact, Contains) and (fact.shown_to == DOWNLOADER or fact.date == UNDATED)
+    return isinstance(fact, Contains) and (fact.shown_to in ABOUT_OWN_COPY or fact.date == UNDATED)
