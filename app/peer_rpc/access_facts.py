@@ -58,9 +58,10 @@ class FactsClient(AccessPeers):
         deadline = clock() + RESPONSE_SECONDS
 
         async def ask(member: Member) -> Report | None:
-            seconds = max(deadline - clock(), RESPONSE_SECONDS_MIN)
+            seconds = max(min(deadline - clock(), self.peers.ranking.response_seconds(member)), RESPONSE_SECONDS_MIN)
+            began = clock()
             report = await asking.one(member, partial(self._report, question, seconds))
-            if report is None and clock() > deadline - RESPONSE_SECONDS_MIN:
+            if report is None and clock() > began + seconds - RESPONSE_SECONDS_MIN / 2:
                 self.peers.ranking.silent(member)
             return report
 

@@ -198,17 +198,13 @@ class PeerCollapser:
         if self.client.delays.is_overloaded():
             return None
         digest = location.reference if isinstance(location, ManifestInRegistry) else location.digest
-        document = await self._ask(
-            str(digest), calls.PUBLIC_PATH, location_fields(location), without=self.ranking.failing()
-        )
+        document = await self._ask(str(digest), calls.PUBLIC_PATH, location_fields(location))
         try:
             return FactsMessage.from_json(document or b"").facts_at(now_ms())
         except ValueError:
             return None
 
-    async def _ask(
-        self, what: str, path: str, question: dict[str, str], *, without: Collection[str] = ()
-    ) -> bytes | None:
+    async def _ask(self, what: str, path: str, question: dict[str, str]) -> bytes | None:
         """Post `question` to the node that rendezvous hashing picks for the digest `what`, and return its response.
 
         Return None if this node must ask upstream itself. The next node in the hash order is asked only if the first is
@@ -216,7 +212,7 @@ class PeerCollapser:
         """
         for _ in range(UNREACHABLE_MAX):
             owner = self.live_members().next_owner(
-                chunk_hash(what, 0), without=self.ranking.skipped("names").union(without)
+                chunk_hash(what, 0), without=self.ranking.skipped("names").union(self.ranking.failing())
             )
             if owner is None:
                 break
