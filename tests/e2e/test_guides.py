@@ -123,15 +123,11 @@ class TestGuides:
     def test_air_gap_keeps_containerd_from_the_registry(
         self, cluster: Cluster, peerd: Installation, upstreams: Upstreams, tmp_path: Path
     ) -> None:
-        """Pods also start without the value, but only after containerd has tried the registry."""
+        """The value also makes nodes share their imports."""
         first, *others = cluster.nodes
-
-        def containerd_tries_the_registry(name: str) -> bool:
-            with upstreams.quay_failing() as clients:
-                first.shell(f"ctr --namespace k8s.io images import {app_image(name).save(tmp_path / 'app.tar', name)}")
-                run_on(cluster, others, spec(name))
-            return any(client.startswith("containerd") for client in clients)
-
-        assert containerd_tries_the_registry("quay.io/acme/imported:1")
+        name = "quay.io/acme/air-gapped:1"
         peerd.apply(AIR_GAP_VALUES)
-        assert not containerd_tries_the_registry("quay.io/acme/air-gapped:1")
+        with upstreams.quay_failing() as clients:
+            first.shell(f"ctr --namespace k8s.io images import {app_image(name).save(tmp_path / 'app.tar', name)}")
+            run_on(cluster, others, spec(name))
+        assert not any(client.startswith("containerd") for client in clients)

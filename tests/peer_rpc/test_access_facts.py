@@ -42,6 +42,7 @@ async def test_overload_ends_only_optional_requests(delay: float, thorough: bool
     for _ in range(8):
         client.delays.add(delay)
     peers = Mock(advertising=lambda *_: [holder], best=lambda some, _: some, with_replicas=lambda chosen, *_: chosen)
+    peers.ranking = Ranking(time.monotonic, random.Random(1))
     facts = FactsClient(peers, lambda: LiveMembers.of(me, [holder]), client, Mock(), Mock())
     report = await (facts.reports if thorough else facts.first_report)(QUESTION)
     assert report.is_kept is has_reports

@@ -1,4 +1,4 @@
-"""What a forged foreign layer has left in the cache of a node that was then upgraded from 0.7.0."""
+"""What a forged foreign layer has left in the cache of a node that has run an old release."""
 
 import hashlib
 import json
