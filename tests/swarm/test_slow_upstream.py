@@ -29,15 +29,15 @@ async def manifest(asked: Asked, wire: Wire) -> None:
 
 
 @pytest.mark.system
-def test_slow_registry_is_asked_once_for_all_nodes(cluster: Cluster, origin: Origin) -> None:
+def test_slow_registry_sends_a_manifest_once_for_all_nodes(cluster: Cluster, origin: Origin) -> None:
     nodes = cluster(4, "--registry", f"reg.test={origin.url}", *PATIENT)
     origin.at(PATH, manifest)
     with ThreadPoolExecutor(len(nodes)) as clients:
         for reply in clients.map(lambda node: node.ask(f"{PATH}?ns=reg.test"), nodes):
             assert (reply.status, reply.body) == (200, MANIFEST)
     methods = [asked.method for asked in origin.asked_for(PATH)]
-    assert methods.count("HEAD") <= 2, "whether it is public: for its own client, and for all other nodes"
-    assert methods.count("GET") <= 2, "the same for its bytes"
+    assert methods.count("HEAD") == len(nodes), "one for each pull"
+    assert methods.count("GET") <= 2, "for its own client, and for all other nodes"
 
 
 class Upstream:
