@@ -139,7 +139,7 @@ def stored_by(machine: Machine) -> dict[str, object]:
 
 def _layers_below(containerd: Containerd, snapshot: str) -> list[dict[str, object]]:
     mounts = containerd.ctr("snapshots", "view", "--target", "/", "compared", snapshot).stdout
-    containerd.ctr("snapshots", "rm", "compared")
+    containerd.ctr("snapshots", "rm", "compared", check=False)  # Without a lease, it may be collected first.
     folders = re.findall(r"/[^\s:,=]+/snapshots/\d+/fs", mounts)
     assert folders, mounts
     return [{str(path.relative_to(one)): _described(path) for path in Path(one).rglob("*")} for one in folders]
