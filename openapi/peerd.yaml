@@ -2760,7 +2760,7 @@ components:
           enum: [everybody, nodes, accepted, null]
           description: >-
             The clients that can get a kept entry while upstream does not answer: `everybody`; the clients of `nodes` that have a credential for it; or only
-            clients with a credential that upstream has `accepted` before. Each includes the next. If holders differ, it is the narrowest. It is
+            clients with a credential that upstream has `accepted` before. Each includes the next. If keepers differ, it is the narrowest. It is
             null if no node is ready, and for a prepared image.
         done_bytes: { type: integer, minimum: 0, description: Progress towards `size_bytes` times `wanted_nodes`. }
         only_in_cluster: { type: boolean, description: Whether upstream has deleted it. }

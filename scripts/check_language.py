@@ -47,7 +47,7 @@ NAMES = {
     "believed": "trusted, or cached",
     "conduct": "behaviour, or ranking",
     "lessee": "lease holder",
-    "patience": "time-out, or retry policy",
+    "patience": "timeout, or retry policy",
     "shun": "avoid, or ban",
     "somebody": "node, peer or client",
     "told": "notified, sent or announced",

@@ -13,7 +13,7 @@ Terms
                 or the node credential, which all local clients may use for images.
     scope       The repository of an image or a model, or else the URL.
     principal   The hash by which facts know an identity within a scope. Anonymous requests are a principal too.
-    holder      A node that keeps a copy of something on the operator's keep list (`app.keep`).
+    keeper      A node that keeps a copy of something on the operator's keep list (`app.keep`).
 
 Two kinds of fact
 -----------------
@@ -51,7 +51,7 @@ containerd pulls a private image by its tag:
    first byte. Then `ContentAccess` finds the layer through `app.resolver`.
 
 If the registry is down or slow, `outages` decides when to stop waiting, and `checks.fallbacks` applies the rule to the
-facts of this node, its peers and the holders.
+facts of this node, its peers and the keepers.
 
 What a response does
 --------------------
@@ -60,10 +60,10 @@ What a response does
     ------------------------   -----------------------------------------------------------------------------------
     The content                The principal is allowed, and the scope contains the content.
     401, 403, or a hub's 404   The principal is denied in the scope. This is sent to each node that knows its grant.
-    404                        This content is refused to the principal, on this node. For a kept image, a holder asks
+    404                        This content is refused to the principal, on this node. For a kept image, a keeper asks
                                too: if it gets the image, the 404 was a denial, and otherwise a deletion.
     Another 4xx                This content is refused to the principal, on this node.
-    A page with status 200     The same, unless the request was anonymous, or the holders get a page too.
+    A page with status 200     The same, unless the request was anonymous, or the keepers get a page too.
     429, 5xx, a timeout, or    Nothing. The facts decide, unless only this account's login fails.
     a firewall's or CDN's 403
 

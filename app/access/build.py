@@ -112,7 +112,7 @@ class AccessControl:
             self.access.follow_manifests(self.login.note_pull)
             tasks.keep_running(self.login.follow_pulls, name="logins after pulls")
         if settings.keep_file is not None:
-            tasks.keep_running(replication.run, name="facts for holders")
+            tasks.keep_running(replication.run, name="facts for keepers")
             if settings.registry_auth is not None or upstream.providers:
                 follow_passwords = partial(self.login.follow_passwords, settings.keep_interval)
                 tasks.keep_running(follow_passwords, name="passwords of the node")

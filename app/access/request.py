@@ -222,7 +222,7 @@ class KeptTag:
         resolution: the digest of the kept version.
         was_named: whether the registry has resolved the tag for one of the nodes that keep it. If False, peerd may be
             unable to reach a registry that containerd can reach.
-        is_pinned: whether the list entry is `tag@digest`, so that the replicas do not update when the tag moves.
+        is_pinned: whether the list entry is `tag@digest`, so that the keepers do not update when the tag moves.
     """
 
     resolution: Resolution
@@ -233,12 +233,12 @@ class KeptTag:
 class Kept(Protocol):
     """What access checks need to know about the content on the operator's keep list.
 
-    `app.keep` implements this interface. A replica is a node that has a kept copy, and a scope is a repository or a
+    `app.keep` implements this interface. A keeper is a node that has a kept copy, and a scope is a repository or a
     URL.
     """
 
     async def resolution(self, tag: Name) -> KeptTag | None:
-        """Return the version of a tag that the replicas keep, or None if the tag is not kept."""
+        """Return the version of a tag that the keepers keep, or None if the tag is not kept."""
 
     def scopes(self) -> Mapping[Name, ManifestInRegistry | None]:
         """Return the scopes of all content on the keep list.
@@ -247,9 +247,9 @@ class Kept(Protocol):
         """
 
     def revision(self) -> object:
-        """Return a value that changes whenever an earlier result of `scopes` or `replicas` may be outdated."""
+        """Return a value that changes whenever an earlier result of `scopes` or `keepers` may be outdated."""
 
-    def replicas(self, scope: Name) -> Sequence[str]:
+    def keepers(self, scope: Name) -> Sequence[str]:
         """Return the names of the live nodes that store a repository's or URL's content for the keep list.
 
         These nodes also replicate its facts. The order of the names is the same on every node.
@@ -261,21 +261,21 @@ class Kept(Protocol):
         A check fails, for example, if upstream responds with 404.
         """
 
-    def replica_groups(self, key: ContentKey, scope: Name) -> Sequence[Collection[str]]:
+    def keeper_groups(self, key: ContentKey, scope: Name) -> Sequence[Collection[str]]:
         """Return groups of live nodes that may keep the content `key` for the repository or URL `scope`.
 
         To find a node that really keeps the content, ask a few nodes of each group. The groups are:
 
         - The nodes that advertise this content.
-        - For each of the scope's entries in the keep list, the replicas of that entry.
-        - All `replicas` of the scope, because they may still keep an older version.
+        - For each of the scope's entries in the keep list, the keepers of that entry.
+        - All `keepers` of the scope, because they may still keep an older version.
         """
 
     def keeps(self, key: ContentKey, scope: Name) -> bool:
         """Return whether this node keeps the content `key` for the repository or URL `scope`."""
 
     async def gets_page(self, scope: Name) -> bool | None:
-        """Return whether upstream now sends this replica a login or maintenance page in place of content.
+        """Return whether upstream now sends this keeper a login or maintenance page in place of content.
 
         The request is sent with the node credential. Return None if this node cannot tell, for example because it has
         no credential.
@@ -288,7 +288,7 @@ class Kept(Protocol):
         """
 
     def is_deleted(self, key: ContentKey, scope: Name) -> bool:
-        """Return whether a replica has found that upstream has deleted `key`, a blob or manifest of a kept image."""
+        """Return whether a keeper has found that upstream has deleted `key`, a blob or manifest of a kept image."""
 
     async def is_at_upstream(self, location: BlobInRegistry | ManifestInRegistry, *, is_public: bool) -> bool:
         """Have a node that keeps a blob or manifest request it from upstream, and return whether that works.

@@ -637,7 +637,7 @@ class GoalStatus(BaseModel):
     ready_for: Annotated[
         Literal["everybody", "nodes", "accepted"] | None,
         Field(
-            description="The clients that can get a kept entry while upstream does not answer: `everybody`; the clients of `nodes` that have a credential for it; or only clients with a credential that upstream has `accepted` before. Each includes the next. If holders differ, it is the narrowest. It is null if no node is ready, and for a prepared image."
+            description="The clients that can get a kept entry while upstream does not answer: `everybody`; the clients of `nodes` that have a credential for it; or only clients with a credential that upstream has `accepted` before. Each includes the next. If keepers differ, it is the narrowest. It is null if no node is ready, and for a prepared image."
         ),
     ]
     done_bytes: Annotated[int, Field(description="Progress towards `size_bytes` times `wanted_nodes`.", ge=0)]

@@ -12,7 +12,7 @@ The package works with these things:
     goal            The content of a list entry, on a node that should have it. The node follows its tag or branch.
     kept copy       The last version of a goal that was complete on this node. One record has its parts, names and
                     date. A kept copy is never evicted, and survives a restart.
-    replica         A node that has a kept copy.
+    keeper          A node that has a kept copy.
     advertisement   What a node says about itself in gossip, such as "I keep this goal in this version".
 
 It follows four rules:
@@ -22,7 +22,7 @@ It follows four rules:
    If both versions do not fit, the old version may be given up earlier: see "Making room" below.
 3. The last copy of listed content is given up only if direct requests to upstream have just found the current version.
    For an image, they check its manifests and blobs too, and for a model, its list of files. Gossip may be outdated. So
-   before a replica relies on another replica, it asks whether that replica has the same version and platform, and is
+   before a keeper relies on another keeper, it asks whether that keeper has the same version and platform, and is
    not giving up its own copy.
 4. A goal is *ready* if a pull would work without upstream: the copy is complete, this process has hashed it, it is
    unpacked if the list entry says so, and the code that serves clients gets all of it from the kept copy alone.
@@ -35,15 +35,15 @@ ranked by a hash that differs for each goal, and the first `copies` of them are 
 
     event                      what happens
     ------------------------   -------------------------------------------------------------------------------------
-    a replica disappears       It stays chosen for `--keep-grace`, a minute, so that a restart moves nothing. Then
-                               the next node fetches a copy. That node does not wait if a remaining replica says
+    a keeper disappears        It stays chosen for `--keep-grace`, a minute, so that a restart moves nothing. Then
+                               the next node fetches a copy. That node does not wait if a remaining keeper says
                                that the goal is *irreplaceable*, because its last check of upstream did not end as
-                               `Resolved`. If the only replica has gone, no node says so. A node that never saw the
-                               replica does not wait either.
+                               `Resolved`. If the only keeper has gone, no node says so. A node that never saw the
+                               keeper does not wait either.
     a chosen node fails        It keeps trying. Unless it has a copy, it does not count towards `copies`, so the
                                next node is chosen too.
-    a new node ranks first     It fetches a copy. Only then does the copy of the lowest-ranked replica become
-                               *spare*, and that replica gives it up by rule 3.
+    a new node ranks first     It fetches a copy. Only then does the copy of the lowest-ranked keeper become
+                               *spare*, and that keeper gives it up by rule 3.
     no node matches any more   All copies are spare, but by rule 3 one copy remains.
 
 One attempt
@@ -56,7 +56,7 @@ repeated after 2 s, and then less and less often.
 First the node asks upstream. The result is a `rules.UpstreamState`:
 
     Resolved      Upstream names a version, which is the version to keep.
-    Outage        Upstream is down. The version to keep is the newest that any replica has. A model stays as it is.
+    Outage        Upstream is down. The version to keep is the newest that any keeper has. A model stays as it is.
     Deleted       404 for an image or one of its parts. Like Outage, but upstream is asked only every fifth interval.
     LookupFailed  401 or 403; or 404 for a model, a file, or a private image on a node without a credential.
 
@@ -83,9 +83,9 @@ The goal is then ready by rule 4, or else failed. After LookupFailed it is alway
 up a kept copy. So if an outage interrupts the download of a moved tag, the goal fails once, and is then ready with the
 old version, unless that version was evicted to make room.
 
-A node that wants to give up its copy asks another replica to confirm that it has the same content. That replica
-confirms only after it has hashed its copy and made the dry run. If a model has become private, the other replica's copy
-may date from when the model was public. Such a copy counts only if that replica's goal is ready.
+A node that wants to give up its copy asks another keeper to confirm that it has the same content. That keeper
+confirms only after it has hashed its copy and made the dry run. If a model has become private, the other keeper's copy
+may date from when the model was public. Such a copy counts only if that keeper's goal is ready.
 
 Work follows changes
 --------------------
@@ -111,12 +111,12 @@ The bytes of the copy then become ordinary cached content, which may be evicted.
     cause                        when the copy is given up
     --------------------------   -----------------------------------------------------------------------------------
     its tag has moved            When the new version is complete on this node. See also "Making room" below.
-    its entry has left the list  When the entry that replaces it has a replica, so that a typo loses nothing. At
+    its entry has left the list  When the entry that replaces it has a keeper, so that a typo loses nothing. At
                                  once if no entry replaces it. Never while the list has an invalid entry. An
                                  unreadable file leaves the list as it was.
-    it is spare                  When another replica has confirmed its own copy.
+    it is spare                  When another keeper has confirmed its own copy.
     the disk is short            At once if upstream confirms that it has all of the content. In an outage, only if
-                                 another replica confirms its own copy. Never if upstream has deleted the content or
+                                 another keeper confirms its own copy. Never if upstream has deleted the content or
                                  denies this node.
 
 A removed entry is *replaced* by the entry of the same repository that the same edit added. If that is ambiguous, or if
@@ -126,7 +126,7 @@ Making room: if a new version does not fit beside the old copies, the old copies
 happens only if upstream has just confirmed that it has all of the new version. If the download then fails, each old
 copy that is still complete is kept again. The old copies are the goal's own copy, and the copies of the same repository
 whose entries have left the list. If upstream has deleted such an unlisted copy, that copy makes room only for the last
-of its replacements that has no replica.
+of its replacements that has no keeper.
 
 The cache's limit is `--cache-size`, or less if the disk's free space would otherwise fall below `--cache-min-free`. The
 disk is *short* when kept content exceeds that limit. A download begins only if kept content will stay within three
@@ -139,7 +139,7 @@ The modules
     the list       `keep_list` reads the list, and decides which goals this node has.
     attempts       `reconciler` is the loop, and `sync` is one attempt. `kinds` has images, models and files.
     kept copies    `kept_copies` protects them from eviction, and `retention` gives them up.
-    other nodes    `replica_versions` asks other replicas, and responds to them. `registry_check` asks a registry for
+    other nodes    `keeper_versions` asks other keepers, and responds to them. `registry_check` asks a registry for
                    all parts of an image.
     status         `status` collects the nodes' reports, and `status_rows` combines them.
     access         `repositories` tells `app.access` what is listed, and which nodes keep it.

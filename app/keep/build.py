@@ -11,10 +11,10 @@ from app.concurrency.tasks import Tasks
 from app.keep.goal import Goal
 from app.keep.keep_list.kept_list import KeptList
 from app.keep.keep_list.watch import ReadLabels, follow_file, follow_labels
+from app.keep.keeper_versions import KeeperVersions
 from app.keep.kept_copies import KeptCopies
 from app.keep.kinds import KeepContext, KeptContent, content_of
 from app.keep.reconciler import Reconciler
-from app.keep.replica_versions import ReplicaVersions
 from app.keep.repositories import KeptRepositories, scope_of_entry
 from app.keep.retention import Retention
 from app.keep.status import StatusReporter
@@ -53,7 +53,7 @@ class Keeping:
         kept = KeptList(
             advertisements, kept_copies, dict(settings.node_label), scope_of=scope_of, grace_seconds=settings.keep_grace
         )
-        self._versions = ReplicaVersions(kept, others, upstream, core.manifests)
+        self._versions = KeeperVersions(kept, others, upstream, core.manifests)
         self._context: KeepContext | None = None
         self.repositories = KeptRepositories(self._versions, self._content_of)
         kept_copies.follow_names(core.resolver.set_kept)

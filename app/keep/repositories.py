@@ -16,8 +16,8 @@ from app.hub.formats import repository_scope
 from app.hub.target import parse_target
 from app.keep.formats import AdvertisementKind, ranked
 from app.keep.goal import Goal
+from app.keep.keeper_versions import KeeperVersions
 from app.keep.kinds import KeptContent
-from app.keep.replica_versions import ReplicaVersions
 from app.keep.rules import version_to_keep
 
 
@@ -48,13 +48,13 @@ class KeptRepositories:
         content_of: returns the `KeptContent` of a goal, or None until the node has started to keep content.
     """
 
-    def __init__(self, versions: ReplicaVersions, content_of: Callable[[Goal], KeptContent | None]) -> None:
+    def __init__(self, versions: KeeperVersions, content_of: Callable[[Goal], KeptContent | None]) -> None:
         self._versions = versions
         self._list = versions.list
         self._content_of = content_of
 
     def revision(self) -> int:
-        """Return a counter that grows whenever an earlier result of `scopes` or `replicas` may be outdated."""
+        """Return a counter that grows whenever an earlier result of `scopes` or `keepers` may be outdated."""
         return self._list.revision
 
     def scopes(self) -> Mapping[Name, ManifestInRegistry | None]:
@@ -64,7 +64,7 @@ class KeptRepositories:
         """
         return self._list.scopes
 
-    def replicas(self, scope: Name) -> Sequence[str]:
+    def keepers(self, scope: Name) -> Sequence[str]:
         """Return the live nodes that keep content of a listed repository, in the same order on all nodes.
 
         These nodes also replicate the facts about who may read the repository.
@@ -76,23 +76,21 @@ class KeptRepositories:
     def is_ready(self, scope: Name) -> bool:
         """Return whether some nodes keep content of the repository, and none of them has failed its last attempt."""
         nodes = self._list.advertisements.nodes
-        kept = [(goal, replicas) for goal in self._list.goals_in(scope) if (replicas := self._list.replicas(goal))]
-        return bool(kept) and not any(
-            replicas & nodes(AdvertisementKind.FAILS.about(goal.id)) for goal, replicas in kept
-        )
+        kept = [(goal, keepers) for goal in self._list.goals_in(scope) if (keepers := self._list.keepers(goal))]
+        return bool(kept) and not any(keepers & nodes(AdvertisementKind.FAILS.about(goal.id)) for goal, keepers in kept)
 
-    def replica_groups(self, key: ContentKey, scope: Name) -> Sequence[Collection[str]]:
+    def keeper_groups(self, key: ContentKey, scope: Name) -> Sequence[Collection[str]]:
         """Return groups of live nodes that may keep the content `key` of the repository `scope`.
 
         The first group is the nodes that advertise this digest. They come first because they also know who may read the
         content. Then come the nodes that keep each listed goal of the repository, and last all nodes that keep anything
         of it. These later groups are needed because digests are advertised only for images.
         """
-        if not (replicas := self.replicas(scope)):
+        if not (keepers := self.keepers(scope)):
             return ()
         naming = self._list.advertisements.nodes(AdvertisementKind.PART.about(key.text, scope.identity))
-        of_entries = map(self._list.replicas, self._list.goals_in(scope))
-        return [group for group in (naming, *of_entries, frozenset(replicas)) if group]
+        of_entries = map(self._list.keepers, self._list.goals_in(scope))
+        return [group for group in (naming, *of_entries, frozenset(keepers)) if group]
 
     def keeps(self, key: ContentKey, scope: Name) -> bool:
         """Return whether the content `key` belongs to one of this node's kept copies in the repository `scope`."""
@@ -125,7 +123,7 @@ class KeptRepositories:
         for goal, image in self._list.images_of(tag):
             if image.digest is not None:
                 return KeptTag(Resolution(None, image.digest), await self._versions.was_named(goal), is_pinned=True)
-            if (found := version_to_keep(await self._versions.of_replicas(goal), None)) is not None:
+            if (found := version_to_keep(await self._versions.of_keepers(goal), None)) is not None:
                 return KeptTag(Resolution(None, Digest.parse(found.version), seen_at=found.seen_at), found.was_named)
         return None
 

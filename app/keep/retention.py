@@ -2,8 +2,8 @@
 
 The cache does not evict a kept copy until it has been given up.
 
-Gossip may be outdated, so a node first asks upstream or another replica whether the content would survive. While the
-node asks a replica, it tells other nodes that they cannot rely on its own copy. So if two nodes ask each other at the
+Gossip may be outdated, so a node first asks upstream or another keeper whether the content would survive. While the
+node asks a keeper, it tells other nodes that they cannot rely on its own copy. So if two nodes ask each other at the
 same time, at least one keeps its copy.
 """
 
@@ -16,7 +16,7 @@ from functools import partial
 from app.backoff import backoff_seconds
 from app.concurrency.tasks import Tasks
 from app.keep.goal import Goal
-from app.keep.replica_versions import ReplicaVersions
+from app.keep.keeper_versions import KeeperVersions
 from app.keep.rules import may_give_up
 
 log = logging.getLogger(__name__)
@@ -42,7 +42,7 @@ class Retention:
 
     def __init__(
         self,
-        versions: ReplicaVersions,
+        versions: KeeperVersions,
         is_at_upstream: Callable[[Goal], Awaitable[bool | None]],
         *,
         interval_seconds: float,

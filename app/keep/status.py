@@ -21,8 +21,8 @@ from app.content.reference import ALL_FILES, FileReference, ImageReference, Mode
 from app.keep.formats import AdvertisementKind, KeptCopy, alias, id_of_goal
 from app.keep.goal import Goal, GoalProgress
 from app.keep.keep_list.entries import ListEntry
+from app.keep.keeper_versions import KeeperVersions
 from app.keep.reconciler import Reconciler
-from app.keep.replica_versions import ReplicaVersions
 from app.keep.status_rows import row_of, waiting_for, with_replaced
 from app.observability.content_labels import is_shown
 from app.observability.metrics import Metrics
@@ -39,7 +39,7 @@ class StatusReporter:
         self,
         reconciler: Reconciler,
         preparer: Preparer,
-        versions: ReplicaVersions,
+        versions: KeeperVersions,
         others: OtherNodes,
         facts: FactStore,
         *,
@@ -85,15 +85,15 @@ class StatusReporter:
         metrics.set_goals(Counter(states))
         metrics.set_kept_ready(Counter(one.ready_for for one in own if one.ready_for))
         wanted = [entry for entry in self._kept.entries or () if entry.copies]
-        missing = sum(max(0, (entry.copies or 0) - len(self._replicas(entry))) for entry in wanted)
+        missing = sum(max(0, (entry.copies or 0) - len(self._keepers(entry))) for entry in wanted)
         lacking = [one for one in own if self._is_lacking(one)]
         metrics.missing_copies.set(missing + len(lacking))
         metrics.only_in_cluster.set(len([one for one in own if self._is_deleted(one)]))
         metrics.excess_bytes.set(self._kept_copies.excess_bytes)
         metrics.keep_faults.set(len(self._kept.faults))
 
-    def _replicas(self, entry: ListEntry) -> frozenset[str]:
-        return self._kept.replicas_for(entry, self._kept.replicas(entry.goal))
+    def _keepers(self, entry: ListEntry) -> frozenset[str]:
+        return self._kept.keepers_for(entry, self._kept.keepers(entry.goal))
 
     async def of_cluster(self, reference: Reference | None, *, has_key: bool) -> GoalList:
         """Return one status row for each goal in the cluster, or only for the goals that match `reference`.

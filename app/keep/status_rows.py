@@ -73,7 +73,7 @@ def _counts(
     else:  # Only other nodes list this goal, so the number of copies is unknown.
         wanted = len([report for report in by_node.values() if report.state != "skipped"])
     ready_count = min(len(ready), wanted - len(required - ready))
-    lacking = (entry.copies - len(kept.replicas_for(entry, frozenset(ready))) for entry in entries if entry.copies)
+    lacking = (entry.copies - len(kept.keepers_for(entry, frozenset(ready))) for entry in entries if entry.copies)
     return ready_count, max(wanted, ready_count + max(lacking, default=0))
 
 
@@ -90,7 +90,7 @@ def _grouped_remarks(
     for node, state, why in _remarks(by_node, ready, undecided):
         groups[state, why].append(node)
     if len(undecided.union(by_node)) < max(1, wanted):
-        groups["waiting", "too few live nodes have the entry and match its selector, or a holder is restarting"] = []
+        groups["waiting", "too few live nodes have the entry and match its selector, or a keeper is restarting"] = []
     return [
         GoalRemark(state=state, why=why, count=len(nodes), names=sorted(nodes)[:MISSING_NAMES_MAX])
         for (state, why), nodes in sorted(groups.items(), key=lambda group: -len(group[1]))[:MISSING_NAMES_MAX]
@@ -104,7 +104,7 @@ def with_replaced(row: GoalStatus, answers: Mapping[str, GoalReports]) -> GoalSt
     }
     if not sizes:
         return row
-    why = f"replaced versions ({math.ceil(max(sizes.values()) / 2**20)} MiB) stay kept until this entry has a holder"
+    why = f"replaced versions ({math.ceil(max(sizes.values()) / 2**20)} MiB) stay kept until this entry has a keeper"
     remark = GoalRemark(state="waiting", why=why, count=len(sizes), names=sorted(sizes)[:MISSING_NAMES_MAX])
     return row.model_copy(update={"remarks": [*row.remarks[: MISSING_NAMES_MAX - 1], remark]})
 

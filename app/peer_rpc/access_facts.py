@@ -72,14 +72,14 @@ class FactsClient(AccessPeers):
         return Report()
 
     async def reports(
-        self, question: Question, *, holders: Collection[str] = (), groups: Sequence[Collection[str]] = ()
+        self, question: Question, *, keepers: Collection[str] = (), groups: Sequence[Collection[str]] = ()
     ) -> Report:
         """See `Peers`. The nodes that coordinate the content's download are asked too."""
         live_members = self.live_members()
         members = {
-            *self.peers.with_replicas(self._best(question), _texts(question), _topic(question), groups),
+            *self.peers.with_keepers(self._best(question), _texts(question), _topic(question), groups),
             *live_members.owners(chunk_hash(question.key.text, 0)),
-            *filter(None, map(self.peers.gossip.member, holders)),
+            *filter(None, map(self.peers.gossip.member, keepers)),
         } - {live_members.me}
         # While upstream responds, a pull must not wait for the same silent peer twice.
         skipped = () if question.is_for_outage else self.peers.ranking.failing()

@@ -219,7 +219,7 @@ class PeerCollapser:
             try:
                 return await self._post(owner, path, bytes, {**question, "hops": HOPS})
             except PeerUnreachable as error:
-                log.debug("%s is the home of %s, but unreachable: %s", owner.name, what, error)
+                log.debug("%s is the owner of %s, but unreachable: %s", owner.name, what, error)
             except SourceError as error:
                 log.debug("%s did not answer %s for %s: %s", owner.name, path, what, error)
                 break

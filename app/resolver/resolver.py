@@ -273,9 +273,9 @@ class Resolver:
         """
         own = self._table.get(name)
         heard = await self.known(name)
-        # Ask thoroughly, because one replica may have missed the newest version.
+        # Ask thoroughly, because one keeper may have missed the newest version.
         kept = await self.known(Name.of_kept(name), thorough=True)
-        # A node that knew no other replica may have taken a login page for the file.
+        # A node that knew no other keeper may have taken a login page for the file.
         heard, kept = [
             [one for one in some if not is_page_for(kept, one.media_type, one.validator)] for some in (heard, kept)
         ]

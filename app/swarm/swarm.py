@@ -25,7 +25,7 @@ from app.swarm import protocol
 from app.swarm.client import ChunkRequest, MemberCandidate, Peers
 from app.swarm.failover import FailoverRunner
 from app.swarm.policy import Ask, Leases, LiveMembers, PeerRole, PeerSelector, Postpone, ReplyKind, chunk_hash
-from app.swarm.policy.peer_selection import REPLICAS_ASKED_MAX
+from app.swarm.policy.peer_selection import KEEPERS_ASKED_MAX
 from app.swarm.policy.ranking import FIRST_SHARE
 from peerd_gossip import Member, MemberState, key_hash
 
@@ -52,7 +52,7 @@ RETRY_SECONDS = (0.1, 0.5, 1.0)
 seconds before each request of that round."""
 
 RETRY_ASKED_MAX = 4
-"""How many peers are asked in each of the rounds of RETRY_SECONDS, apart from the blob's replicas."""
+"""How many peers are asked in each of the rounds of RETRY_SECONDS, apart from the blob's keepers."""
 
 
 class Swarm:
@@ -241,14 +241,14 @@ class Swarm:
     def _ask_again(self, chunk: int, view: "_ClusterView") -> Iterator[Candidate]:
         """Yield the peers that may have the chunk once more, after both the peers and upstream have failed.
 
-        The peers may just have been slow or busy. Replicas (nodes that keep the blob permanently) come first, because
+        The peers may just have been slow or busy. Keepers (nodes that keep the blob permanently) come first, because
         the other peers may be false positives of the Bloom filters. The `PeerSelector` is not used here, because it
         skips every peer that has failed.
         """
         for delay in RETRY_SECONDS:
             holders = {*view.known_holders(chunk), *view.whole_holders(chunk), *view.near_holders(chunk)}
-            replicas = self._some_of(view.replicas(), REPLICAS_ASKED_MAX)
-            for name in (*replicas, *self._some_of(holders.difference(replicas), RETRY_ASKED_MAX)):
+            keepers = self._some_of(view.keepers(), KEEPERS_ASKED_MAX)
+            for name in (*keepers, *self._some_of(holders.difference(keepers), RETRY_ASKED_MAX)):
                 if (member := self._peers.gossip.member(name)) is not None:
                     request = view.request(member, chunk, self._peers.ranking.response_seconds(member))
                     yield MemberCandidate(self._peers, request, delay=delay)
@@ -358,8 +358,8 @@ class _ClusterView:
         # A bit field is usually newer than the Bloom filter, but it may be from a download that ended long ago.
         yield from (name for name in self._holders(advertised.whole, ()) if name in lacking)
 
-    def replicas(self) -> list[str]:
-        return self._peers.replicas(map(advertised.whole, keys_of(self.content)))
+    def keepers(self) -> list[str]:
+        return self._peers.keepers(map(advertised.whole, keys_of(self.content)))
 
     def lease_holder(self, chunk: int) -> str | None:
         if self.block is not None:

@@ -643,7 +643,7 @@ class _ClusterView:
     def near_holders(self, chunk: int) -> Iterator[str]:
         return self._holders(chunk, f"{self.content}#{chunk // CHUNKS_PER_KEY_RANGE}")
 
-    def replicas(self) -> list[str]:
+    def keepers(self) -> list[str]:
         return []
 
     def lease_holder(self, chunk: int) -> str | None:

@@ -181,37 +181,37 @@ class Listed(Kept):
     """What a node knows of the list of kept content. By default, the list is empty.
 
     Attributes:
-        all_replicas: the nodes that keep MANIFEST and LAYER, in their order; None unless REPOSITORY is listed.
-        is_page: what this node finds if it checks upstream as a holder.
+        all_keepers: the nodes that keep MANIFEST and LAYER, in their order; None unless REPOSITORY is listed.
+        is_page: what this node finds if it checks upstream as a keeper.
     """
 
     me: str = ""
-    all_replicas: Callable[[], list[str] | None] = lambda: None
+    all_keepers: Callable[[], list[str] | None] = lambda: None
     is_page: bool | None = None
 
     def scopes(self) -> dict[Name, ManifestInRegistry | None]:
-        return {} if self.all_replicas() is None else {SCOPE: IMAGE}
+        return {} if self.all_keepers() is None else {SCOPE: IMAGE}
 
     def is_ready(self, scope: Name) -> bool:
         return False
 
     def revision(self) -> object:
-        return self.all_replicas()
+        return self.all_keepers()
 
-    def replicas(self, scope: Name) -> list[str]:
-        return (self.all_replicas() or []) if scope == SCOPE else []
+    def keepers(self, scope: Name) -> list[str]:
+        return (self.all_keepers() or []) if scope == SCOPE else []
 
-    def replica_groups(self, key: ContentKey, scope: Name) -> list[list[str]]:
-        return [self.replicas(scope)]
+    def keeper_groups(self, key: ContentKey, scope: Name) -> list[list[str]]:
+        return [self.keepers(scope)]
 
     def keeps(self, key: ContentKey, scope: Name) -> bool:
-        return self.me in self.replicas(scope) and key.text in map(str, (MANIFEST, LAYER))
+        return self.me in self.keepers(scope) and key.text in map(str, (MANIFEST, LAYER))
 
     async def gets_page(self, scope: Name) -> bool | None:
         return self.is_page
 
     async def keeps_with(self, scope: Name, identity: Identity) -> bool:
-        return identity.is_own_node_credential and self.me in self.replicas(scope)
+        return identity.is_own_node_credential and self.me in self.keepers(scope)
 
     def is_deleted(self, key: ContentKey, scope: Name) -> bool:
         return False
@@ -267,7 +267,7 @@ class GatedNode:
         self.name = name
         self.cache = unopened_cache(cluster.folder / name)
         self.credential = credential
-        self.kept = Listed(name, cluster.replica_names)
+        self.kept = Listed(name, cluster.keeper_names)
         self._cluster = cluster
         self._policy = policy
         self._images: dict[Name, list[SharedImage]] = {}
@@ -336,7 +336,7 @@ class GatedNode:
         return await self.facts.authorize_copy(request, lookup.key, takes_imports=takes_imports)
 
     async def check(self, *, is_online: bool = False, is_missing: bool = False) -> Servable | Unservable:
-        """Check MANIFEST and LAYER as their holder."""
+        """Check MANIFEST and LAYER as their keeper."""
 
         async def pull(client: DryRunClient) -> None:
             requests = client.access.requests
@@ -384,7 +384,7 @@ def _part(digest: Digest, authorization: str | None, host: str = HOST, repositor
 
 @dataclass
 class Authorizers:
-    """A cluster. REPOSITORY is kept unless `replicas` is None.
+    """A cluster. REPOSITORY is kept unless `keepers` is None.
 
     Attributes:
         sent: the receiver and the facts of each exchange that a node has begun.
@@ -395,7 +395,7 @@ class Authorizers:
     tasks: Tasks
     registry: Registry = field(default_factory=Registry)
     nodes: list[GatedNode] = field(default_factory=list)
-    replicas: list[GatedNode] | None = None
+    keepers: list[GatedNode] | None = None
     sent: list[tuple[str, Sequence[Fact]]] = field(default_factory=list)
     asked_max: int | None = None
     now: float = 1_800_000_000.0
@@ -414,14 +414,14 @@ class Authorizers:
         node.start()
         return node
 
-    def replica(self, credential: Identity | None = None) -> GatedNode:
+    def keeper(self, credential: Identity | None = None) -> GatedNode:
         """Add a node that keeps MANIFEST and LAYER."""
         node = self.node(credential=credential)
-        self.replicas = [*(self.replicas or ()), node]
+        self.keepers = [*(self.keepers or ()), node]
         return node
 
-    def replica_names(self) -> list[str] | None:
-        return None if self.replicas is None else [one.name for one in self.replicas if one in self.nodes]
+    def keeper_names(self) -> list[str] | None:
+        return None if self.keepers is None else [one.name for one in self.keepers if one in self.nodes]
 
     def accept(self, *identities: Identity) -> None:
         """Upstream accepts only these from now on, and no verdict is fresh."""

@@ -367,7 +367,7 @@ async def test_strict_node_believes_no_other_and_serves_public_content_for_an_ho
 @pytest.mark.parametrize("is_kept", [True, False])
 async def test_404_is_repeated_unless_the_scope_is_kept(authorizers: Authorizers, is_kept: bool) -> None:
     node = authorizers.node()
-    authorizers.replicas = [node] if is_kept else None
+    authorizers.keepers = [node] if is_kept else None
     authorizers.registry.failure = ContentUnknown("404")
     assert not await node.admits(LAYER)
     authorizers.registry.failure, authorizers.registry.sizes = None, {ANONYMOUS: SIZE}

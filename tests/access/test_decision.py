@@ -55,7 +55,7 @@ def readers(*facts: Fact, **known: object) -> list[Principals]:
         pytest.param([Verdict("bob", ALLOWED, 1), Contains("layer", "bob", 1)], [BOB], id="shown to one credential"),
         pytest.param([IS_PRIVATE[0], Contains("layer", "bob", 1)], [], id="another user's version of a file"),
         pytest.param([IS_PRIVATE[1], Verdict(THIS_NODE, MEMBER, 1)], [NODE], id="an old password of the node"),
-        pytest.param([IS_PRIVATE[1], Verdict("monday", MEMBER, 1)], [NODE], id="the holders' previous password"),
+        pytest.param([IS_PRIVATE[1], Verdict("monday", MEMBER, 1)], [NODE], id="the keepers' previous password"),
         pytest.param(
             [IS_PRIVATE[1], Verdict("monday", MEMBER, 1), Verdict("monday", DENIED, 2)], [], id="the same, revoked"
         ),
@@ -148,11 +148,11 @@ def test_deletion_explains_only_a_404(outcome: Outcome, content: str) -> None:
         pytest.param(MISSING, 1, False, [ANYBODY, ALICE], id="404 before the version"),
         pytest.param(MISSING, 2, False, [], id="404 in the same millisecond"),
         pytest.param(MISSING, 3, False, [], id="404"),
-        pytest.param(MISSING, 3, True, [ANYBODY], id="404 that the holders do not get"),
+        pytest.param(MISSING, 3, True, [ANYBODY], id="404 that the keepers do not get"),
         pytest.param(REFUSED, 3, True, [], id="another refusal"),
     ],
 )
-def test_holders_overrule_only_an_anonymous_404_for_a_file(
+def test_keepers_overrule_only_an_anonymous_404_for_a_file(
     outcome: Outcome, date: int, is_ready: bool, expected: list[Principals]
 ) -> None:
     facts = [

@@ -30,7 +30,7 @@ def files_for(node: Node, token: str, *folders: str) -> set[str]:
 
 
 def test_token_that_a_deleted_node_saw_refused_gets_nothing_at_a_new_node(tmp_path: Path) -> None:
-    """The holder has accepted that token itself. The valid one was used only at the deleted node."""
+    """The keeper has accepted that token itself. The valid one was used only at the deleted node."""
     with running_hub() as hub:
         repository = hub.repository("org/gated", tokens=frozenset({"of-nodes", "revoked", "valid"}))
         commit = repository.push(FILES)
@@ -42,23 +42,23 @@ def test_token_that_a_deleted_node_saw_refused_gets_nothing_at_a_new_node(tmp_pa
             *QUICK,
             *PATIENT,
         ]
-        with running_nodes(tmp_path, 2, *options, each=[["--node-label=pool=system"], []]) as (replica, deleted):
+        with running_nodes(tmp_path, 2, *options, each=[["--node-label=pool=system"], []]) as (keeper, deleted):
             wait(deleted, "hf://org/gated")
-            assert files_for(replica, "revoked") == files_for(deleted, "revoked") == FILES.keys()
+            assert files_for(keeper, "revoked") == files_for(deleted, "revoked") == FILES.keys()
             assert files_for(deleted, "valid") == FILES.keys()
             repository.tokens -= {"revoked"}
             deleted.program.wait_until(lambda: not files_for(deleted, "revoked"), "passing the refusal on")
             end_node(deleted)
             hub.stop()
 
-            new = start_node(tmp_path, "new", "127.0.0.3", [*INSECURE, *joining(replica, "static"), *options])
+            new = start_node(tmp_path, "new", "127.0.0.3", [*INSECURE, *joining(keeper, "static"), *options])
             try:
                 new.program.wait_until_ready()
-                for node in (replica, new):
+                for node in (keeper, new):
                     node.program.wait_until(partial(node.sees_alive, 2), "seeing 2 members alive")
                 new.program.wait_until(lambda: files_for(new, "valid") == FILES.keys(), "serving the valid token")
 
                 by_commit = [f"{route}/org/gated/resolve/{commit}" for route in ("/hf", f"/blobs/{hub.url}")]
-                assert files_for(new, "revoked", MAIN, *by_commit) == files_for(replica, "revoked") == set()
+                assert files_for(new, "revoked", MAIN, *by_commit) == files_for(keeper, "revoked") == set()
             finally:
                 end_node(new)

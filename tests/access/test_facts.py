@@ -68,8 +68,8 @@ def surplus(*facts: Fact) -> set[Fact]:
         pytest.param([(DENIED, 1), (ALLOWED, 2)], "allowed", id="one blob opens no repository"),
         pytest.param([(MEMBER, 1), (DENIED, 2), (ALLOWED, 3)], "allowed", id="nor does it open one again"),
         pytest.param([(MEMBER, 1), (ALLOWED, 2)], "member", id="nor does it close one"),
-        pytest.param([(VOUCHED, 1)], "member", id="a holder's password"),
-        pytest.param([(DENIED, 1), (VOUCHED, 2)], "denied", id="a holder ends no denial"),
+        pytest.param([(VOUCHED, 1)], "member", id="a keeper's password"),
+        pytest.param([(DENIED, 1), (VOUCHED, 2)], "denied", id="a keeper ends no denial"),
         pytest.param([(REFUSED, 1), (MISSING, 2)], "unknown", id="other refusals"),
     ],
 )

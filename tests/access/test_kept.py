@@ -1,4 +1,4 @@
-"""A holder that runs alone, in a maintenance of its upstreams. `test_replicas.py` has the cluster's part."""
+"""A keeper that runs alone, in a maintenance of its upstreams. `test_replication.py` has the cluster's part."""
 
 import asyncio
 import json
@@ -53,7 +53,7 @@ def node_that_keeps(tmp_path: Path, world: World, *entries: str) -> AbstractCont
 
 
 @pytest.fixture
-def replica(tmp_path: Path, world: World) -> Iterator[LocalNode]:
+def keeper(tmp_path: Path, world: World) -> Iterator[LocalNode]:
     with node_that_keeps(tmp_path, world, "reg.test/alice/app:v1", "hf://org/gated") as node:
         wait_until(lambda: len(ready_versions(node)) == 2, "keeping both entries")
         yield node
@@ -67,13 +67,13 @@ def ready_versions(node: LocalNode) -> list[str]:
     return [one["version"] for one in goals_of(node) if one["ready_nodes"]]
 
 
-def test_maintenance_page_is_an_outage_for_a_kept_image(replica: LocalNode, world: World) -> None:
+def test_maintenance_page_is_an_outage_for_a_kept_image(keeper: LocalNode, world: World) -> None:
     image = world.images["alice/app"]
     parts = {"manifests/v1": image.manifest, **image.by_digest}
     for path in parts:
         world.origin.at(f"/v2/alice/app/{path}", always(PAGE))
     first_entry = {"Cache-Control": "max-stale=0"}  # containerd would take the registry's page for the manifest.
-    assert {path: replica.ask(f"/v2/alice/app/{path}?ns=reg.test", headers=first_entry).body for path in parts} == parts
+    assert {path: keeper.ask(f"/v2/alice/app/{path}?ns=reg.test", headers=first_entry).body for path in parts} == parts
 
 
 def test_public_image_is_for_everybody_although_an_anonymous_request_got_no_answer(
@@ -99,25 +99,25 @@ def test_public_image_is_for_everybody_although_an_anonymous_request_got_no_answ
         assert client_groups(node) == ["everybody"]
 
 
-def test_token_loads_a_later_commit_during_a_maintenance(replica: LocalNode, world: World) -> None:
+def test_token_loads_a_later_commit_during_a_maintenance(keeper: LocalNode, world: World) -> None:
     weights = world.models["gated"]
-    assert replica.ask(WEIGHTS, headers={"Authorization": POD}).body == weights
+    assert keeper.ask(WEIGHTS, headers={"Authorization": POD}).body == weights
     card = made.content("card", 100)
     commit = world.hub.repositories["org/gated"].push({"model.bin": weights, "README.md": card})
-    wait_until(lambda: commit in ready_versions(replica), "keeping the new commit")
+    wait_until(lambda: commit in ready_versions(keeper), "keeping the new commit")
     world.hub.failing = 200
-    replies = [replica.ask(WEIGHTS, headers={"Authorization": one}) for one in (POD, WRONG_TOKEN)]
+    replies = [keeper.ask(WEIGHTS, headers={"Authorization": one}) for one in (POD, WRONG_TOKEN)]
     assert [one.body == weights for one in replies] == [True, False]
     assert replies[0].headers["x-repo-commit"] == commit
     # Clients request all further files by the commit.
-    assert replica.ask(f"/hf/org/gated/resolve/{commit}/README.md", headers={"Authorization": POD}).body == card
+    assert keeper.ask(f"/hf/org/gated/resolve/{commit}/README.md", headers={"Authorization": POD}).body == card
 
 
 @pytest.mark.parametrize(("token", "is_served"), [(TOKEN, True), (POD, False)], ids=["its own token", "a pod's token"])
 def test_node_without_a_copy_takes_only_its_own_page_for_an_outage(
     tmp_path: Path, world: World, token: str, is_served: bool
 ) -> None:
-    """The page may be a request to log in. Only a holder can vouch that it is not."""
+    """The page may be a request to log in. Only a keeper can vouch that it is not."""
     weights = world.models["gated"]
     with node_that_keeps(tmp_path, world, "hf://org/gated@missing") as node:
         wait_until(lambda: [one for one in goals_of(node) if one["wanted_nodes"]], "this node is chosen")
@@ -126,22 +126,20 @@ def test_node_without_a_copy_takes_only_its_own_page_for_an_outage(
         assert (node.ask(WEIGHTS, headers={"Authorization": token}).body == weights) is is_served
 
 
-def test_replica_of_a_replaced_version_still_vouches_for_a_page(
-    replica: LocalNode, world: World, tmp_path: Path
-) -> None:
+def test_keeper_of_a_replaced_version_still_vouches_for_a_page(keeper: LocalNode, world: World, tmp_path: Path) -> None:
     weights = world.models["gated"]
-    assert replica.ask(WEIGHTS, headers={"Authorization": POD}).body == weights
+    assert keeper.ask(WEIGHTS, headers={"Authorization": POD}).body == weights
     world.hub.failing = 200
     (tmp_path / "keep.json").write_text(json.dumps({"keep": ["hf://org/gated@next"]}))
-    wait_until(lambda: [one for one in goals_of(replica) if not one["ready_nodes"]], "the edit")
-    assert replica.ask(WEIGHTS, headers={"Authorization": POD}).body == weights
+    wait_until(lambda: [one for one in goals_of(keeper) if not one["ready_nodes"]], "the edit")
+    assert keeper.ask(WEIGHTS, headers={"Authorization": POD}).body == weights
 
 
 def test_renewed_token_of_the_node_loads_a_kept_model_in_an_outage(
-    replica: LocalNode, world: World, tmp_path: Path
+    keeper: LocalNode, world: World, tmp_path: Path
 ) -> None:
     def accepted() -> int:
-        facts = FactFiles(unopened_cache(replica.settings.cache_dir)).read()
+        facts = FactFiles(unopened_cache(keeper.settings.cache_dir)).read()
         return len({one.principal for _, one in facts if isinstance(one, Verdict) and one.is_grant})
 
     before = accepted()
@@ -149,7 +147,7 @@ def test_renewed_token_of_the_node_loads_a_kept_model_in_an_outage(
     auth.write_text(auth.read_text().replace(TOKEN.removeprefix("Bearer "), POD.removeprefix("Bearer ")))
     wait_until(lambda: accepted() > before, "a check with the new token")
     world.cause("500")
-    assert replica.ask(WEIGHTS, headers={"Authorization": POD}).body == world.models["gated"]
+    assert keeper.ask(WEIGHTS, headers={"Authorization": POD}).body == world.models["gated"]
 
 
 def test_row_says_if_pods_do_not_get_a_kept_file(tmp_path: Path, world: World) -> None:

@@ -27,11 +27,11 @@ class AllListed(Listed):
     def scopes(self) -> dict[Name, ManifestInRegistry | None]:
         return self.images
 
-    def replicas(self, scope: Name) -> list[str]:
-        return self.all_replicas() or []
+    def keepers(self, scope: Name) -> list[str]:
+        return self.all_keepers() or []
 
     def keeps(self, key: ContentKey, scope: Name) -> bool:
-        return self.me in self.replicas(scope)
+        return self.me in self.keepers(scope)
 
 
 @dataclass(frozen=True)
@@ -58,13 +58,13 @@ async def cost_of(folder: Path, repositories: int, passwords: int) -> Cost:
         patch.object(fact_files, "_line", counted_line),
     ):
         async with running_authorizers(folder) as cluster:
-            holder, worker = cluster.replica(NODE), cluster.node()
+            keeper, worker = cluster.keeper(NODE), cluster.node()
             for number in range(passwords):
                 cluster.accept(NODE, secret := Identity(f"Basic password-{number}"))
                 assert all(await asyncio.gather(*(worker.pulls(secret, repository=name) for name in names)))
                 await asyncio.sleep(0.2)
-            assert await holder.pulls()
-            assert isinstance(await holder.check(), Servable)
+            assert await keeper.pulls()
+            assert isinstance(await keeper.check(), Servable)
             facts = sum(1 for node in cluster.nodes for scope in images for _ in node.store.of(scope))
             cost = Cost(facts, len(cluster.sent), sum(len(sent) for _, sent in cluster.sent), written)
 

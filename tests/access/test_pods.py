@@ -290,10 +290,10 @@ def test_pod_that_does_not_read_a_manifest_keeps_its_turn(
 
 
 async def test_pod_gets_no_imported_image(authorizers: Authorizers, monkeypatch: pytest.MonkeyPatch) -> None:
-    replica, other = authorizers.node(shares_imports=True), authorizers.node(shares_imports=True)
+    keeper, other = authorizers.node(shares_imports=True), authorizers.node(shares_imports=True)
     monkeypatch.setitem(POLICIES, Mode.AUTO, POLICIES[Mode.AUTO].for_pods())
     for_pods = authorizers.node(shares_imports=True)
-    replica.hold(held_image(MANIFEST, LAYER, is_imported=True))
+    keeper.hold(held_image(MANIFEST, LAYER, is_imported=True))
     authorizers.begin_outage()
     assert [await one.admits(LAYER) for one in (for_pods, other, for_pods)] == [False, True, False]
 

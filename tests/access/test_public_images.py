@@ -40,23 +40,23 @@ async def admitted(node: GatedNode) -> list[bool]:
 
 
 async def test_pulled_image_is_refused_in_an_outage(authorizers: Authorizers) -> None:
-    replica, other = authorizers.node(), authorizers.node()
-    replica.hold(PULLED)
+    keeper, other = authorizers.node(), authorizers.node()
+    keeper.hold(PULLED)
     authorizers.begin_outage()
-    await replica.public_images.check()
-    assert [await admitted(replica), await admitted(other)] == [[False, False]] * 2
+    await keeper.public_images.check()
+    assert [await admitted(keeper), await admitted(other)] == [[False, False]] * 2
     assert not await other.admits(LAYER, ALICE)
 
 
 async def test_copy_of_a_pulled_manifest_stays_refused_without_the_image(authorizers: Authorizers) -> None:
     """To resolve an old tag, a node fetches the manifest from another one before the gate decides."""
-    replica, other = authorizers.node(), authorizers.node()
-    replica.hold(PULLED)
+    keeper, other = authorizers.node(), authorizers.node()
+    keeper.hold(PULLED)
     meta = Meta(ContentKey.of_digest(MANIFEST), 8, other.cache.chunk_size, MANIFEST, kind="manifest", source=HOST)
     store(other.cache, meta, b"manifest")
     authorizers.begin_outage()
     assert not await other.admits(MANIFEST)
-    replica.hold()
+    keeper.hold()
     await other.restart()
     assert not await other.admits(MANIFEST)
 
@@ -70,7 +70,7 @@ async def test_import_is_not_shared_by_default(authorizers: Authorizers) -> None
 
 
 async def test_import_is_shared_if_it_is_kept(authorizers: Authorizers) -> None:
-    authorizers.replica().hold(IMPORTED)
+    authorizers.keeper().hold(IMPORTED)
     assert await authorizers.in_outage(ANONYMOUS) == [True]
 
 

@@ -1,4 +1,4 @@
-"""Holders have the facts about what they keep, and a denial reaches every node that knows its grant."""
+"""Keepers have the facts about what they keep, and a denial reaches every node that knows its grant."""
 
 import asyncio
 
@@ -6,7 +6,7 @@ import pytest
 
 from app.access.background.readiness import ClientGroup, Servable, Unservable
 from app.access.records.principals import principal_in
-from app.access.records.replication import REPLICAS_ASKED_MAX, RETRY_SECONDS
+from app.access.records.replication import KEEPERS_ASKED_MAX, RETRY_SECONDS
 from app.access.records.store import now_ms
 from app.access.rules.decision import ANONYMOUS, Identity
 from app.access.rules.facts import PASSWORDS_MAX, PUBLIC
@@ -52,14 +52,14 @@ def principals(*identities: Identity) -> set[str]:
 
 
 async def test_grant_outlasts_its_node_and_covers_what_is_kept_of_the_repository(cluster: Authorizers) -> None:
-    cluster.replica()
+    cluster.keeper()
     assert await cluster.visit(ALICE, OTHER_MANIFEST)
     assert await cluster.in_outage(ALICE, BOB, ANONYMOUS) == [True, False, False]
     assert not await cluster.visit(ALICE, Digest.of(b"layer of another repository"))
 
 
-async def test_facts_pass_to_the_next_replica_before_it_is_ready(cluster: Authorizers) -> None:
-    first = cluster.replica()
+async def test_facts_pass_to_the_next_keeper_before_it_is_ready(cluster: Authorizers) -> None:
+    first = cluster.keeper()
     assert [await cluster.visit(one) for one in (ALICE, BOB)] == [True, True]
     witness = cluster.node()
     assert await witness.pulls(BOB)
@@ -67,13 +67,13 @@ async def test_facts_pass_to_the_next_replica_before_it_is_ready(cluster: Author
     assert not await cluster.visit(BOB)
     second = cluster.node()
     assert await second.check() == Servable(ClientGroup.ACCEPTED)
-    cluster.replicas = [second]
+    cluster.keepers = [second]
     await first.stop()
     assert await cluster.in_outage(ALICE, BOB) == [True, False]
 
 
-async def test_further_replicas_get_the_facts_within_one_interval(cluster: Authorizers) -> None:
-    *first, last = [cluster.replica(MONDAY) for _ in range(REPLICAS_ASKED_MAX + 1)]
+async def test_further_keepers_get_the_facts_within_one_interval(cluster: Authorizers) -> None:
+    *first, last = [cluster.keeper(MONDAY) for _ in range(KEEPERS_ASKED_MAX + 1)]
     assert await last.pulls()
     await asyncio.sleep(10 * INTERVAL_SECONDS)
     assert await cluster.visit(ALICE)
@@ -83,13 +83,13 @@ async def test_further_replicas_get_the_facts_within_one_interval(cluster: Autho
     assert await cluster.in_outage(ALICE) == [True]
 
 
-async def test_answers_from_before_the_listing_reach_the_replicas(cluster: Authorizers) -> None:
+async def test_answers_from_before_the_listing_reach_the_keepers(cluster: Authorizers) -> None:
     cluster.registry.challenge = 'Basic realm="it"'
     refusing, granting = cluster.node(), cluster.node()
     assert [await granting.pulls(one) for one in (ALICE, BOB)] == [True, True]
     cluster.accept(ALICE)
     assert not await refusing.pulls(BOB)
-    cluster.replica()
+    cluster.keeper()
     await asyncio.sleep(10)
     for node in (granting, refusing):
         await node.stop()
@@ -97,7 +97,7 @@ async def test_answers_from_before_the_listing_reach_the_replicas(cluster: Autho
 
 
 async def test_credential_that_was_not_needed_opens_nothing(cluster: Authorizers) -> None:
-    cluster.replica()
+    cluster.keeper()
     cluster.registry.anonymous_failure = UpstreamUnavailable("429")
     assert await cluster.visit(ALICE, OLD_LAYER)
     assert await cluster.in_outage(ALICE) == [False]
@@ -107,19 +107,19 @@ async def test_credential_that_was_not_needed_opens_nothing(cluster: Authorizers
 
 
 async def test_denial_outlasts_its_node_and_outranks_all_older_grants(cluster: Authorizers) -> None:
-    replica, witness, refusing = cluster.replica(), cluster.node(), cluster.node()
-    assert [await one.pulls(ALICE) for one in (replica, witness)] == [True, True]
+    keeper, witness, refusing = cluster.keeper(), cluster.node(), cluster.node()
+    assert [await one.pulls(ALICE) for one in (keeper, witness)] == [True, True]
     cluster.accept()
     assert not await refusing.admits(MANIFEST, ALICE)
     await refusing.stop()  # At once.
-    await replica.stop()
-    replica.start()
+    await keeper.stop()
+    keeper.start()
     assert await cluster.in_outage(ALICE) == [False]
-    assert [await one.pulls(ALICE) for one in (replica, witness)] == [False, False]
+    assert [await one.pulls(ALICE) for one in (keeper, witness)] == [False, False]
 
 
 async def test_later_acceptance_ends_a_denial_on_all_nodes(cluster: Authorizers) -> None:
-    cluster.replica()
+    cluster.keeper()
     refusing = cluster.node()
     assert await cluster.visit(ALICE)
     cluster.accept()
@@ -192,67 +192,67 @@ async def test_old_denial_does_not_end_a_later_grant(cluster: Authorizers) -> No
     assert await cluster.in_outage(ALICE) == [True]
 
 
-async def test_holder_hears_of_a_denial_when_it_returns(cluster: Authorizers) -> None:
-    replica, refusing = cluster.replica(), cluster.node()
+async def test_keeper_hears_of_a_denial_when_it_returns(cluster: Authorizers) -> None:
+    keeper, refusing = cluster.keeper(), cluster.node()
     assert await cluster.visit(ALICE)
-    await replica.stop()
+    await keeper.stop()
     cluster.accept()
     assert not await refusing.pulls(ALICE)
     await asyncio.sleep(2 * INTERVAL_SECONDS)
-    replica.start()
+    keeper.start()
     await asyncio.sleep(2)
     await refusing.stop()
     assert await cluster.in_outage(ALICE) == [False]
 
 
-async def test_only_replicas_store_the_grants_of_other_nodes(cluster: Authorizers) -> None:
-    replica, other = cluster.replica(), cluster.node()
+async def test_only_keepers_store_the_grants_of_other_nodes(cluster: Authorizers) -> None:
+    keeper, other = cluster.keeper(), cluster.node()
     assert await cluster.visit(ALICE)
     assert await other.pulls(BOB)
     await asyncio.sleep(5)
-    assert [known_to(replica), known_to(other)] == [principals(ALICE, BOB), principals(BOB)]
+    assert [known_to(keeper), known_to(other)] == [principals(ALICE, BOB), principals(BOB)]
 
 
 async def test_hash_of_a_mistyped_password_is_not_passed_on(cluster: Authorizers) -> None:
-    replica = cluster.replica()
+    keeper = cluster.keeper()
     assert not await cluster.visit(Identity("Basic alicw"), LAYER)
     assert {fact.principal for _, facts in cluster.sent for fact in facts} == {PUBLIC}
-    assert not known_to(replica)
+    assert not known_to(keeper)
 
 
 async def test_denial_without_a_grant_in_an_unlisted_repository_is_sent_nowhere(cluster: Authorizers) -> None:
     """Clients can name any number of repositories."""
-    cluster.replica()
+    cluster.keeper()
     assert not await cluster.node().pulls(Identity("Basic mallory"), repository="made/up")
     await asyncio.sleep(10)
     assert not cluster.sent
 
 
 async def test_removed_entry_keeps_its_denials(cluster: Authorizers) -> None:
-    replica, witness = cluster.replica(), cluster.node()
+    keeper, witness = cluster.keeper(), cluster.node()
     assert await witness.pulls(BOB)
     await asyncio.sleep(1)
     await witness.stop()
     cluster.accept(ALICE)
     assert not await cluster.visit(BOB)
-    cluster.replicas = None
+    cluster.keepers = None
     await asyncio.sleep(2)
-    await replica.restart()
+    await keeper.restart()
     cluster.begin_outage()
     witness.start()
     assert not await witness.pulls(BOB)
 
 
-async def test_page_is_a_denial_unless_holders_get_one_too(cluster: Authorizers) -> None:
-    replica = cluster.replica()
+async def test_page_is_a_denial_unless_keepers_get_one_too(cluster: Authorizers) -> None:
+    keeper = cluster.keeper()
     assert await cluster.visit(ALICE)
     cluster.registry.failure = SourceLied("text/html")
-    for replica.kept.is_page in (True, False, None):
-        assert await cluster.visit(ALICE) is bool(replica.kept.is_page)
+    for keeper.kept.is_page in (True, False, None):
+        assert await cluster.visit(ALICE) is bool(keeper.kept.is_page)
 
 
-async def test_page_is_no_denial_if_maintenance_ends_before_holders_check(cluster: Authorizers) -> None:
-    replica = cluster.replica()
+async def test_page_is_no_denial_if_maintenance_ends_before_keepers_check(cluster: Authorizers) -> None:
+    keeper = cluster.keeper()
     assert await cluster.visit(ALICE)
     cluster.registry.failure = SourceLied("text/html")
 
@@ -260,34 +260,34 @@ async def test_page_is_no_denial_if_maintenance_ends_before_holders_check(cluste
         cluster.registry.failure = None
         return False
 
-    replica.kept.gets_page = end_maintenance
+    keeper.kept.gets_page = end_maintenance
     assert await cluster.visit(ALICE)
 
 
-async def test_page_for_the_replicas_password_is_an_outage_even_if_they_cannot_check(cluster: Authorizers) -> None:
-    replica = cluster.replica(MONDAY)
-    assert await replica.pulls()
-    assert await replica.check(is_online=True) == Servable(ClientGroup.NODES)
+async def test_page_for_the_keepers_password_is_an_outage_even_if_they_cannot_check(cluster: Authorizers) -> None:
+    keeper = cluster.keeper(MONDAY)
+    assert await keeper.pulls()
+    assert await keeper.check(is_online=True) == Servable(ClientGroup.NODES)
     cluster.accept(TUESDAY)
     other = cluster.node(credential=TUESDAY)
     assert await other.pulls()
     cluster.accept()
     cluster.registry.failure = SourceLied("text/html")
-    assert [await one.pulls() for one in (replica, cluster.node(credential=MONDAY), other)] == [True, True, False]
+    assert [await one.pulls() for one in (keeper, cluster.node(credential=MONDAY), other)] == [True, True, False]
 
 
 # The nodes' own credential
 
 
-async def test_replica_passes_its_access_on_to_a_new_password(cluster: Authorizers) -> None:
-    replica = cluster.replica(MONDAY)
-    assert await replica.pulls()
-    assert await replica.check(is_online=True) == Servable(ClientGroup.NODES)
+async def test_keeper_passes_its_access_on_to_a_new_password(cluster: Authorizers) -> None:
+    keeper = cluster.keeper(MONDAY)
+    assert await keeper.pulls()
+    assert await keeper.check(is_online=True) == Servable(ClientGroup.NODES)
     cluster.begin_outage()
-    await replica.stop()
-    replica.credential = TUESDAY
-    replica.start()
-    following = asyncio.create_task(replica.login.follow_passwords(INTERVAL_SECONDS))
+    await keeper.stop()
+    keeper.credential = TUESDAY
+    keeper.start()
+    following = asyncio.create_task(keeper.login.follow_passwords(INTERVAL_SECONDS))
     await asyncio.sleep(2)
     following.cancel()
     others = [cluster.node(credential=one) for one in (TUESDAY, Identity("Basic other", is_node=True), None)]
@@ -295,11 +295,11 @@ async def test_replica_passes_its_access_on_to_a_new_password(cluster: Authorize
 
 
 async def test_password_that_another_node_saw_refused_is_closed_until_upstream_answers(cluster: Authorizers) -> None:
-    replica = cluster.replica(MONDAY)
-    assert await replica.pulls()
-    assert await replica.check(is_online=True) == Servable(ClientGroup.NODES)
+    keeper = cluster.keeper(MONDAY)
+    assert await keeper.pulls()
+    assert await keeper.check(is_online=True) == Servable(ClientGroup.NODES)
     for failure in (None, ContentUnknown("404")):
-        ready = await replica.check()
+        ready = await keeper.check()
         assert not ready.has_lapsed
         await asyncio.sleep(5)
         cluster.registry.sizes = {}
@@ -308,10 +308,10 @@ async def test_password_that_another_node_saw_refused_is_closed_until_upstream_a
         await worker.stop()
         await asyncio.sleep(5)
         assert ready.has_lapsed
-        assert isinstance(await replica.check(), Unservable)
+        assert isinstance(await keeper.check(), Unservable)
         cluster.registry.sizes = {MONDAY: SIZE}
         cluster.registry.failure = failure
-        assert await replica.check(is_online=failure is None, is_missing=failure is not None) == Servable(
+        assert await keeper.check(is_online=failure is None, is_missing=failure is not None) == Servable(
             ClientGroup.NODES
         )
         cluster.registry.failure = UpstreamDown("no connection")
@@ -321,13 +321,13 @@ async def test_password_that_another_node_saw_refused_is_closed_until_upstream_a
 
 @pytest.mark.parametrize(("age_ms", "is_refused"), [(500, False), (1500, True)])
 async def test_repeated_404_ends_only_an_earlier_denial(cluster: Authorizers, age_ms: int, is_refused: bool) -> None:
-    replica = cluster.replica(MONDAY)
-    assert await replica.pulls()
+    keeper = cluster.keeper(MONDAY)
+    assert await keeper.pulls()
     cluster.accept()
-    assert not await replica.pulls()
+    assert not await keeper.pulls()
     await asyncio.sleep(1)
-    await replica.facts.record_login(subject(MANIFEST), MONDAY, now_ms() - age_ms)
-    assert isinstance(await replica.check(), Unservable) is is_refused
+    await keeper.facts.record_login(subject(MANIFEST), MONDAY, now_ms() - age_ms)
+    assert isinstance(await keeper.check(), Unservable) is is_refused
 
 
 # Ready for whom
@@ -349,50 +349,50 @@ async def test_client_group_of_a_rescued_image(
 ) -> None:
     cluster.registry.challenge = f'{challenge} realm="it"'
     cluster.accept(client)
-    cluster.replicas = [] if is_listed_first else None
+    cluster.keepers = [] if is_listed_first else None
     worker = cluster.node(credential=client if client.is_node else None)
     assert await worker.pulls(ANONYMOUS if client.is_node else client)
     cluster.registry.failure = ContentUnknown("404")
-    secured = await cluster.replica(MONDAY).check(is_missing=True)
+    secured = await cluster.keeper(MONDAY).check(is_missing=True)
     assert (secured.client_group if isinstance(secured, Servable) else None) is expected
 
 
 async def test_passwords_of_a_cloud_do_not_push_out_a_pull_secret(cluster: Authorizers) -> None:
     of_cloud = [Identity(basic("AWS", str(number))) for number in range(PASSWORDS_MAX + 1)]
     cluster.accept(PULL_SECRET, *of_cloud)
-    cluster.replica()
+    cluster.keeper()
     for identity in (PULL_SECRET, *of_cloud):
         assert await cluster.visit(identity)
     assert await cluster.in_outage(PULL_SECRET, of_cloud[0], of_cloud[-1]) == [True, False, True]
 
 
 async def test_copy_is_closed_once_all_its_credentials_are_refused(cluster: Authorizers) -> None:
-    replica = cluster.replica()
+    keeper = cluster.keeper()
     assert [await cluster.visit(one) for one in (ALICE, BOB)] == [True, True]
     cluster.accept()
     assert not await cluster.visit(ALICE)
-    assert await replica.check() == Servable(ClientGroup.ACCEPTED)
+    assert await keeper.check() == Servable(ClientGroup.ACCEPTED)
     assert not await cluster.visit(BOB)
-    assert isinstance(await replica.check(), Unservable)
+    assert isinstance(await keeper.check(), Unservable)
 
 
-async def test_facts_pass_from_replica_to_replica_within_an_outage(cluster: Authorizers) -> None:
+async def test_facts_pass_from_keeper_to_keeper_within_an_outage(cluster: Authorizers) -> None:
     cluster.accept(ANONYMOUS)
     source = cluster.node()
     assert await source.pulls()
     cluster.begin_outage()
     for _ in range(2):
-        replica = cluster.replica()
-        assert await replica.check() == Servable(ClientGroup.EVERYBODY)
+        keeper = cluster.keeper()
+        assert await keeper.check() == Servable(ClientGroup.EVERYBODY)
         await source.stop()
-        source = replica
+        source = keeper
     assert await cluster.in_outage(ANONYMOUS) == [True]
 
 
 async def test_public_copy_lapses_when_another_node_sees_it_denied(cluster: Authorizers) -> None:
-    replica = cluster.replica()
+    keeper = cluster.keeper()
     cluster.accept(ANONYMOUS)
-    ready = await replica.check(is_online=True)
+    ready = await keeper.check(is_online=True)
     assert (ready, ready.has_lapsed) == (Servable(ClientGroup.EVERYBODY), False)
     cluster.accept()
     assert not await cluster.visit(ANONYMOUS)

@@ -54,7 +54,7 @@ async def test_skipped_layer_needs_a_confirmation(
     authorizers: Authorizers, client: Identity, is_kept: bool, is_forged: bool
 ) -> None:
     first, new = authorizers.node(), authorizers.node()
-    authorizers.replicas = [] if is_kept else None
+    authorizers.keepers = [] if is_kept else None
     authorizers.registry.sizes, authorizers.registry.lacks = {client: SIZE}, {LAYER} if is_forged else set()
     first.hold(WITH_SKIPPED_LAYER)
     await get_manifest(authorizers, first, client)

@@ -52,7 +52,7 @@ def folder(tmp_path: Path) -> Path:
 
 @pytest.fixture
 def watcher(folder: Path) -> Iterator[MirrorWatcher]:
-    """The keeper of a node that mirrors two registries."""
+    """The watcher of a node that mirrors two registries."""
     watcher = MirrorWatcher(settings_for(folder, *BOTH))
     watcher.start()
     assert check_until_done(watcher) == []

@@ -93,7 +93,7 @@ async def test_refused_prefetching_comes_back_one_after_another() -> None:
 
 
 class Gate:
-    """A keeper that grants nothing until it is opened, and then everything."""
+    """A scheduler that grants nothing until it is opened, and then everything."""
 
     def __init__(self) -> None:
         self.asked, self.opened = asyncio.Event(), asyncio.Event()
@@ -105,10 +105,10 @@ class Gate:
 
 
 @asynccontextmanager
-async def limited(which: str, keeper: Scheduler) -> AsyncIterator[BandwidthLimits]:
+async def limited(which: str, scheduler: Scheduler) -> AsyncIterator[BandwidthLimits]:
     async with Tasks() as tasks, asyncio.timeout(30):
         yield BandwidthLimits(
-            *(BandwidthLimit(MIB if name == which else None, keeper, tasks) for name in ("download", "upstream"))
+            *(BandwidthLimit(MIB if name == which else None, scheduler, tasks) for name in ("download", "upstream"))
         )
 
 
@@ -149,7 +149,7 @@ async def test_content_of_this_node_is_not_limited(tmp_path: Path, which: str) -
 
 
 class OnlyUrgent:
-    """The keeper of a link that clients keep busy."""
+    """The scheduler of a link that clients keep busy."""
 
     async def book(self, seconds: float, *, is_urgent: bool) -> Booking:
         return Booking(0 if is_urgent else 1, is_granted=is_urgent)

@@ -72,7 +72,7 @@ def test_download_survives_loss_of_sending_node(
     for holder in [sender] if other_source == "upstream" else [sender, other]:
         assert holder.ask(target).body == data
     wait_until_agreed(nodes)
-    # The reader is the home of some chunks, so it has already downloaded these. Count only what it receives from now
+    # The reader is the owner of some chunks, so it has already downloaded these. Count only what it receives from now
     # on.
     received, from_registry = received_bytes(reader, "peer"), registry.sent_of(digest)
 

@@ -313,7 +313,7 @@ def test_nodes_share_cached_blobs(cluster: Cluster, origin: Origin) -> None:
         assert (reply.status, reply.body, reply.headers["x-ms-peerd-node"]) == (200, data, "node-2")
         assert [one.headers.get("range") for one in origin.asked_for(path)[asked:]] in ([], ["bytes=0-0"])
         seen.add(reply.headers["cache-status"])
-    # The second node is the home of some blobs, and has downloaded these for the first node. It gets the others from
+    # The second node is the owner of some blobs, and has downloaded these for the first node. It gets the others from
     # the first node.
     assert "peerd; fwd=miss; detail=peer" in seen
 

@@ -35,16 +35,16 @@ def test_node_without_a_password_gets_a_kept_image_only_in_an_outage(tmp_path: P
         registry = stack.enter_context(running_registry(tmp_path, with_password=True))
         listed = write_list(tmp_path / "peerd.yaml", [{"image": KEPT, "node-selector": {"holds": "yes"}}])
         options = (*listed, *QUICK, "--registry", f"{HOST}={registry.url}")
-        (replica,) = stack.enter_context(
+        (keeper,) = stack.enter_context(
             running_nodes(tmp_path, 1, *options, *working.options, "--node-label", "holds=yes")
         )
-        wait(replica, KEPT)
-        assert goals(replica)[KEPT]["ready_for"] == "nodes"
-        preheat = peerd(replica, "preheat", f"{HOST}/other:1")
+        wait(keeper, KEPT)
+        assert goals(keeper)[KEPT]["ready_for"] == "nodes"
+        preheat = peerd(keeper, "preheat", f"{HOST}/other:1")
         assert preheat.returncode == 0, preheat.stderr
 
         def join(number: int, plugin: Plugin) -> Node:
-            own = [*INSECURE, *joining(replica, "static"), *options, *plugin.options]
+            own = [*INSECURE, *joining(keeper, "static"), *options, *plugin.options]
             node = start_node(tmp_path, f"node-{number}", f"127.0.0.{number}", own)
             stack.callback(end_node, node)
             node.program.wait_until_ready()
@@ -52,7 +52,7 @@ def test_node_without_a_password_gets_a_kept_image_only_in_an_outage(tmp_path: P
             return node
 
         same, other = join(2, failing), join(3, other_role)
-        wait_until_agreed([replica, same, other])
+        wait_until_agreed([keeper, same, other])
         assert statuses(same) == {401}
         same.wait_for_metric("peerd_findings", 1, kind="credential_provider", verdict="warning")
 

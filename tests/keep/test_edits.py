@@ -69,7 +69,7 @@ class Node:
         pytest.param(["v1", "v1 typo", "typo"], "v1", id="an edit in two steps"),
     ],
 )
-async def test_replaced_version_stays_until_its_replacement_has_a_replica(
+async def test_replaced_version_stays_until_its_replacement_has_a_keeper(
     tmp_path: Path, lists: list[str], kept: str
 ) -> None:
     node = Node(tmp_path)

@@ -161,7 +161,7 @@ def test_id_of_a_prepared_image_in_reports() -> None:
     assert formats.alias(image) == "4d6609dfe060a1daf678f5adfd05612c"
 
 
-def test_ranking_of_replicas() -> None:
+def test_ranking_of_keepers() -> None:
     assert GOAL.id == GOAL_ID
     assert formats.ranked(GOAL.id, frozenset(f"node-{number}" for number in range(8))) == (
         "node-6",

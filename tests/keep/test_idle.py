@@ -29,9 +29,9 @@ from app.keep.formats import KeptCopy
 from app.keep.goal import Goal, GoalProgress
 from app.keep.keep_list.entries import ListEntry
 from app.keep.keep_list.kept_list import KeptList
+from app.keep.keeper_versions import KeeperVersions
 from app.keep.kept_copies import KeptCopies
 from app.keep.reconciler import POLL_SECONDS, Reconciler
-from app.keep.replica_versions import ReplicaVersions
 from app.keep.repositories import KeptRepositories
 from app.keep.retention import Retention
 from app.keep.rules import Outage
@@ -71,7 +71,7 @@ class Node:
         cache_keys.follow(self.copies.note_cache_change)
         self.advertisements = Advertisements("me", self, Mock())
         self.list = KeptList(self.advertisements, self.copies, {}, scope_of=scope_of, grace_seconds=60)
-        versions = ReplicaVersions(self.list, Mock(), Mock(), Mock())
+        versions = KeeperVersions(self.list, Mock(), Mock(), Mock())
         kept = KeptRepositories(versions, Mock())
         self.facts = FactStore(self.cache, lambda: ((), ()))
         self.unpacker = Mock(losses=0)
@@ -222,10 +222,10 @@ async def test_empty_list_is_not_polled_until_it_has_an_entry(tmp_path: Path) ->
     async with settled(tmp_path) as node:
         node.list.set_entries([])
         await asyncio.sleep(5)
-        assert (list(node.copies), node.list.replicas(GOAL)) == ([], frozenset())
+        assert (list(node.copies), node.list.keepers(GOAL)) == ([], frozenset())
         node.work.clear()
         await asyncio.sleep(60)
         assert node.work == {}
         node.list.set_entries([ListEntry(GOAL)])
         await asyncio.sleep(POLL_SECONDS)
-        assert node.list.replicas(GOAL) == {"me"}
+        assert node.list.keepers(GOAL) == {"me"}

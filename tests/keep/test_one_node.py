@@ -206,7 +206,7 @@ def test_replaced_version_is_shown_and_makes_room(node: Node, config: Path, imag
     wait(node, first)
     for_empty_pool = {"image": cuda, "nodeSelector": {"pool": "empty"}}
     write_list(config, [for_empty_pool])
-    remark = "replaced versions (14 MiB) stay kept until this entry has a holder"
+    remark = "replaced versions (14 MiB) stay kept until this entry has a keeper"
     node.program.wait_until(lambda: remark in reasons(node, cuda), "showing the replaced version")
 
     write_list(config, [for_empty_pool, second])

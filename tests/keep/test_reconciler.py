@@ -1,4 +1,4 @@
-"""When the keeper tries a goal again."""
+"""When the reconciler tries a goal again."""
 
 import asyncio
 import random
@@ -20,8 +20,8 @@ from tests.support.virtual_time import in_virtual_time
 GOAL = Goal(parse_reference("https://files.test/a"))
 
 
-def keeper_of(fetch: Callable[[GoalProgress], Awaitable[None]]) -> tuple[Reconciler, MagicMock]:
-    """A keeper with one goal, and its list."""
+def reconciler_of(fetch: Callable[[GoalProgress], Awaitable[None]]) -> tuple[Reconciler, MagicMock]:
+    """A reconciler with one goal, and its list."""
     kept = MagicMock(goals={GOAL.id: GOAL})
     reconciler = Reconciler(kept, fetch, MagicMock(), MagicMock(), interval_seconds=60, rng=random.Random(1))
     return reconciler, kept
@@ -35,7 +35,7 @@ async def test_download_that_found_no_room_is_not_repeated_at_once(error: type[E
         failed.set_result(progress)
         raise error
 
-    reconciler, _ = keeper_of(fetch)
+    reconciler, _ = reconciler_of(fetch)
     clock = asyncio.get_running_loop().time
     began, running = clock(), asyncio.create_task(reconciler.run())
     assert began + 0.9 * seconds <= (await failed).due_at <= clock() + 1.1 * seconds
@@ -48,7 +48,7 @@ async def test_attempt_that_a_defect_has_interrupted_begins_again() -> None:
         await asyncio.sleep(5)
         progress.is_checked = True
 
-    reconciler, kept = keeper_of(fetch)
+    reconciler, kept = reconciler_of(fetch)
     async with Tasks() as tasks:
         tasks.keep_running(reconciler.run, name="kept goals")
         await asyncio.sleep(1.5)
@@ -98,7 +98,7 @@ async def test_query_shows_a_loss_at_once_and_changes_nothing() -> None:
     async def fetch(progress: GoalProgress) -> None:
         progress.is_checked = True
 
-    reconciler, kept = keeper_of(fetch)
+    reconciler, kept = reconciler_of(fetch)
     async with Tasks() as tasks:
         tasks.create_task(reconciler.run(), name="kept goals")
         await asyncio.sleep(1.5)

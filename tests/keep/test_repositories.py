@@ -1,4 +1,4 @@
-"""What consent learns about the holders of a scope."""
+"""What consent learns about the keepers of a scope."""
 
 from unittest.mock import Mock
 
@@ -10,17 +10,17 @@ from app.keep.repositories import KeptRepositories
 
 
 @pytest.mark.parametrize(
-    ("replicas", "failing", "expected"),
+    ("keepers", "failing", "expected"),
     [
         pytest.param({"a", "b"}, set(), True, id="no failure"),
-        pytest.param({"a", "b"}, {"a"}, False, id="only one holder has seen the 404"),
+        pytest.param({"a", "b"}, {"a"}, False, id="only one keeper has seen the 404"),
         pytest.param({"a"}, {"c"}, True, id="a node without a copy fails"),
-        pytest.param(set(), set(), False, id="no holder"),
+        pytest.param(set(), set(), False, id="no keeper"),
     ],
 )
-def test_scope_is_ready_until_any_replica_fails(replicas: set[str], failing: set[str], expected: bool) -> None:
+def test_scope_is_ready_until_any_keeper_fails(keepers: set[str], failing: set[str], expected: bool) -> None:
     advertisements = Mock(nodes={AdvertisementKind.FAILS.about("goal"): failing}.get)
     listed = Mock(
-        goals_in=lambda _scope: [Mock(id="goal")], replicas=lambda _goal: replicas, advertisements=advertisements
+        goals_in=lambda _scope: [Mock(id="goal")], keepers=lambda _goal: keepers, advertisements=advertisements
     )
     assert KeptRepositories(Mock(list=listed), Mock()).is_ready(Name("scope")) is expected

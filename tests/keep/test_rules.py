@@ -31,7 +31,7 @@ def test_version_that_was_seen_last_wins_in_any_order() -> None:
     assert version_to_keep([new, tied], None) == version_to_keep([tied, new], None)
 
 
-def test_version_that_no_node_keeps_counts_only_without_a_replica() -> None:
+def test_version_that_no_node_keeps_counts_only_without_a_keeper() -> None:
     kept, seen = SeenVersion("a", 1.0), SeenVersion("b", 2.0)
     assert (version_to_keep([kept], seen), version_to_keep([], seen), version_to_keep([], None)) == (kept, seen, None)
 

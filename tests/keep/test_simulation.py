@@ -1,4 +1,4 @@
-"""The real lists, placement, keepers and releases of a whole cluster on virtual time. The rest is simulated."""
+"""The real lists, placement, reconcilers and releases of a whole cluster on virtual time. The rest is simulated."""
 
 import asyncio
 import random
@@ -19,8 +19,8 @@ from app.keep.keep_list.entries import ListEntry, parse_list
 from app.keep.keep_list.kept_list import KeptList
 from app.keep.keep_list.placement import FAILING_MAX
 from app.keep.keep_list.watch import follow_labels
+from app.keep.keeper_versions import KeeperVersions
 from app.keep.reconciler import Reconciler
-from app.keep.replica_versions import ReplicaVersions
 from app.keep.retention import Retention
 from app.peer_rpc.advertisements import SETTLE_SECONDS
 from app.peer_rpc.documents import GoalQuestion
@@ -42,7 +42,7 @@ class Node:
     """
 
     excess_bytes = losses = scope_revision = 0
-    versions: ReplicaVersions
+    versions: KeeperVersions
 
     def __init__(self, cluster: "Cluster", me: str, disk: set[str]) -> None:
         self.me, self.disk, self.cluster = me, disk, cluster
@@ -157,7 +157,7 @@ class Cluster:
             interval_seconds=INTERVAL_SECONDS,
             rng=self.rng,
         )
-        node.versions = ReplicaVersions(kept, node, node, node)
+        node.versions = KeeperVersions(kept, node, node, node)
         releases = Retention(node.versions, node, interval_seconds=INTERVAL_SECONDS, rng=self.rng)
 
         async def run() -> None:
@@ -172,7 +172,7 @@ class Cluster:
         self.spread(name, (), frozenset().union(*node.said.values()))
         return node.disk
 
-    def replicas(self) -> list[set[str]]:
+    def keepers(self) -> list[set[str]]:
         """For each entry."""
         return [{name for name, (node, *_) in self.nodes.items() if one.goal.id in node.disk} for one in self.entries]
 
@@ -201,7 +201,7 @@ async def test_many_nodes_replace_lost_copies_and_are_silent_when_idle() -> None
     seeds = "node-selector: {seed: True}"
     entries = ("{image: a, copies: 2}", "{image: b, copies: 50}", f"{{image: c, copies: 3, {seeds}}}")
     async with running(count, *entries, f"{{image: d, {seeds}}}") as cluster:
-        before = cluster.replicas()
+        before = cluster.keepers()
         assert list(map(len, before)) == [2, 50, 3, count // 5]
         gone = {min(before[0]), min(before[2])}
         gone.update(cluster.rng.sample(sorted(cluster.nodes.keys() - gone), count // 10 - len(gone)))
@@ -210,7 +210,7 @@ async def test_many_nodes_replace_lost_copies_and_are_silent_when_idle() -> None
 
         repair = await cluster.counted(GRACE_SECONDS + 10)
 
-        after = cluster.replicas()
+        after = cluster.keepers()
         assert list(map(len, after)) == [2, 50, 3, len(before[3] - gone)]
         assert all(name[-1] in "01" for name in after[2])
         assert all(old - gone <= new for old, new in zip(before, after, strict=True))
@@ -223,37 +223,37 @@ async def test_many_nodes_replace_lost_copies_and_are_silent_when_idle() -> None
 @in_virtual_time
 async def test_restarts_move_nothing() -> None:
     async with running(6, *(f"{{image: app{number}, copies: 2}}" for number in range(8))) as cluster:
-        before, downloads = cluster.replicas(), cluster.counts["downloads"]
+        before, downloads = cluster.keepers(), cluster.counts["downloads"]
         for name in list(cluster.nodes):
             disk = cluster.stop(name)
             await asyncio.sleep(GRACE_SECONDS / 2)
             cluster.start(name, disk)
             await asyncio.sleep(3)
         await asyncio.sleep(2 * GRACE_SECONDS)
-        assert (cluster.replicas(), cluster.counts["downloads"]) == (before, downloads)
+        assert (cluster.keepers(), cluster.counts["downloads"]) == (before, downloads)
 
 
 @in_virtual_time
 async def test_joining_node_takes_its_part_before_others_give_it_up() -> None:
     async with running(3, "all", *(f"{{image: app{number}, copies: 2}}" for number in range(40))) as cluster:
-        before = cluster.replicas()
+        before = cluster.keepers()
         cluster.start("new")
         for _ in range(40):
             await asyncio.sleep(0.25)
-            assert min(map(len, cluster.replicas())) >= 2
-        after = cluster.replicas()
+            assert min(map(len, cluster.keepers())) >= 2
+        after = cluster.keepers()
         assert list(map(len, after)) == [4, *[2] * 40]
         assert all(new - old <= {"new"} for old, new in zip(before, after, strict=True))
         assert 10 < len(cluster.nodes["new"][0].disk) < 30
 
 
 @in_virtual_time
-async def test_one_copy_remains_if_all_replicas_stop_matching_at_once() -> None:
+async def test_one_copy_remains_if_all_keepers_stop_matching_at_once() -> None:
     async with running(20, "app") as cluster:
         for kept in cluster.lists:
             kept.set_entries(listed("{image: app, node-selector: {seed: none}}"))
         await asyncio.sleep(60)
-        assert list(map(len, cluster.replicas())) == [1]
+        assert list(map(len, cluster.keepers())) == [1]
         assert "questions" not in await cluster.counted(60)
 
 
@@ -273,7 +273,7 @@ async def test_nodes_know_that_a_changed_count_has_not_reached_all() -> None:
 
 
 @in_virtual_time
-async def test_new_entry_is_fetched_only_by_its_replicas() -> None:
+async def test_new_entry_is_fetched_only_by_its_keepers() -> None:
     async with running(50, "old") as cluster:
         for kept in cluster.lists:
             kept.set_entries(listed("old", "{image: new, copies: 2}"))
@@ -299,7 +299,7 @@ async def test_labels_are_read_only_for_a_while_and_only_for_selectors() -> None
         await asyncio.sleep(5)
         assert (list(kept.faults), kept.undecided([])) == (["labels"], {"node-0"})
         await asyncio.sleep(60)
-        assert (kept.faults, cluster.replicas()) == ({}, [{"node-0"}])
+        assert (kept.faults, cluster.keepers()) == ({}, [{"node-0"}])
         await asyncio.sleep(2000)
         assert "labels" not in await cluster.counted(2000)
 
@@ -313,15 +313,15 @@ async def test_labels_are_read_again_after_a_defect() -> None:
         read = AsyncMock(side_effect=[ZeroDivisionError, *[{"gpu": "yes"}] * 10])
         tasks.keep_running(lambda: follow_labels(kept, read, {}), name="labels")
         await asyncio.sleep(RESTART_SECONDS + 10)
-        assert cluster.replicas() == [{"node-0"}]
+        assert cluster.keepers() == [{"node-0"}]
 
 
 @in_virtual_time
 async def test_failing_nodes_are_passed_over() -> None:
     async with running(6, "{image: app, copies: 2}", full=[f"node-{number}" for number in range(3)]) as cluster:
         await asyncio.sleep(20)
-        [replicas] = cluster.replicas()
-        assert len(replicas) == 2
+        [keepers] = cluster.keepers()
+        assert len(keepers) == 2
 
 
 @in_virtual_time

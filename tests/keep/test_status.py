@@ -1,4 +1,4 @@
-"""What a holder reports about its copy, and how the reports of several are combined."""
+"""What a keeper reports about its copy, and how the reports of several are combined."""
 
 from dataclasses import replace
 from unittest.mock import AsyncMock, MagicMock
@@ -10,7 +10,7 @@ from app.content.reference import parse_reference
 from app.keep.formats import KeptCopy
 from app.keep.goal import Goal, GoalProgress
 from app.keep.keep_list.entries import ListEntry
-from app.keep.replica_versions import ReplicaVersions
+from app.keep.keeper_versions import KeeperVersions
 from app.keep.status import StatusReporter
 from app.keep.status_rows import row_of
 from app.peer_rpc.documents import GoalReport, GoalReports, GoalState
@@ -30,7 +30,7 @@ def report_of(progress: GoalProgress) -> GoalReport:
 @pytest.mark.parametrize(
     ("access", "stays"), [(None, False), (Servable(ClientGroup.NODES), True), (Unservable("why"), True)]
 )
-def test_new_replica_counts_only_after_it_has_secured_its_copy(
+def test_new_keeper_counts_only_after_it_has_secured_its_copy(
     access: Servable | Unservable | None, stays: bool
 ) -> None:
     assert report_of(GoalProgress(GOAL, access=access, is_checked=True)).stays == stays
@@ -46,10 +46,10 @@ async def test_closed_public_copy_does_not_replace_a_private_one(
     report = report_of(GoalProgress(GOAL, state, access=Servable(ClientGroup.EVERYBODY), is_checked=True))
     reports = GoalReports(goals=[replace(report, version=held.version, is_private=is_private)])
     kept, others = (
-        MagicMock(replicas=lambda *_: frozenset({"other"})),
+        MagicMock(keepers=lambda *_: frozenset({"other"})),
         MagicMock(ask_now=AsyncMock(return_value=reports)),
     )
-    assert await ReplicaVersions(kept, others, MagicMock(), MagicMock()).has_successor(GOAL, held) == counts
+    assert await KeeperVersions(kept, others, MagicMock(), MagicMock()).has_successor(GOAL, held) == counts
 
 
 @pytest.mark.parametrize(("layer", "counts"), [("amd64", True), ("arm64", False)])
@@ -57,22 +57,22 @@ async def test_only_a_copy_with_the_same_content_replaces_a_copy(layer: str, cou
     held, other = (KeptCopy("index", 0.0, {"index": 1, name: 1}) for name in ("amd64", layer))
     report = report_of(GoalProgress(GOAL, "ready", access=Servable(ClientGroup.EVERYBODY), is_checked=True))
     reports = GoalReports(goals=[replace(report, version=other.version, content=other.content)])
-    kept = MagicMock(replicas=lambda *_: frozenset({"other"}))
+    kept = MagicMock(keepers=lambda *_: frozenset({"other"}))
     others = MagicMock(ask_now=AsyncMock(return_value=reports))
-    assert await ReplicaVersions(kept, others, MagicMock(), MagicMock()).has_successor(GOAL, held) == counts
+    assert await KeeperVersions(kept, others, MagicMock(), MagicMock()).has_successor(GOAL, held) == counts
 
 
 @pytest.mark.parametrize(
-    ("replicas", "expected"),
+    ("keepers", "expected"),
     [
         pytest.param([("ready", ClientGroup.EVERYBODY), ("ready", ClientGroup.NODES)], "nodes", id="the narrowest"),
-        pytest.param([("ready", ClientGroup.NODES), ("failed", ClientGroup.ACCEPTED)], "nodes", id="of ready holders"),
+        pytest.param([("ready", ClientGroup.NODES), ("failed", ClientGroup.ACCEPTED)], "nodes", id="of ready keepers"),
         pytest.param([("waiting", ClientGroup.EVERYBODY)], None, id="not ready"),
     ],
 )
-def test_for_whom_an_entry_is_ready(replicas: list[tuple[str, ClientGroup | None]], expected: str | None) -> None:
+def test_for_whom_an_entry_is_ready(keepers: list[tuple[str, ClientGroup | None]], expected: str | None) -> None:
     reports = {
         f"node-{number}": report_of(GoalProgress(GOAL, state, access=client_group and Servable(client_group)))
-        for number, (state, client_group) in enumerate(replicas)
+        for number, (state, client_group) in enumerate(keepers)
     }
     assert row_of(GOAL.id, None, [ListEntry(GOAL)], reports, frozenset(), MagicMock()).ready_for == expected

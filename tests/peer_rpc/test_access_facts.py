@@ -34,16 +34,16 @@ QUESTION = Question(Name("ab" * 32), ContentKey("url:a"), "registry.test")
     ],
 )
 async def test_overload_ends_only_optional_requests(delay: float, thorough: bool, has_reports: bool) -> None:
-    me, holder = members(2)
+    me, keeper = members(2)
     client = Mock(
         delays=Delays(time.monotonic),
         call=AsyncMock(return_value=FactsMessage(QUESTION.scope.identity, 0, is_kept=True)),
     )
     for _ in range(8):
         client.delays.add(delay)
-    peers = Mock(advertising=lambda *_: [holder], best=lambda some, _: some, with_replicas=lambda chosen, *_: chosen)
+    peers = Mock(advertising=lambda *_: [keeper], best=lambda some, _: some, with_keepers=lambda chosen, *_: chosen)
     peers.ranking = Ranking(time.monotonic, random.Random(1))
-    facts = FactsClient(peers, lambda: LiveMembers.of(me, [holder]), client, Mock(), Mock())
+    facts = FactsClient(peers, lambda: LiveMembers.of(me, [keeper]), client, Mock(), Mock())
     report = await (facts.reports if thorough else facts.first_report)(QUESTION)
     assert report.is_kept is has_reports
 
@@ -91,7 +91,7 @@ async def test_late_holders_have_not_failed_while_all_responses_are_late() -> No
     assert not node.ranking.failing()
 
 
-async def test_holders_of_each_entry_are_asked_however_many_nodes_have_the_content() -> None:
+async def test_keepers_of_each_entry_are_asked_however_many_nodes_have_the_content() -> None:
     me, *others = nodes = members(200)
     rng = random.Random(1)
     client = Mock(call=AsyncMock(side_effect=SourceUnavailable("it does not matter")))
@@ -104,11 +104,11 @@ async def test_holders_of_each_entry_are_asked_however_many_nodes_have_the_conte
     asked = {call.args[0].name for call in client.call.call_args_list}
     assert asked >= {*names[:2], names[3]}
     owners = {one.name for one in LiveMembers.of(me, others).owners(chunk_hash("url:a", 0))}
-    assert len(asked - owners) <= 8, "four witnesses, and at most four holders"
+    assert len(asked - owners) <= 8, "four witnesses, and at most four keepers"
 
 
 @pytest.mark.parametrize("seed", range(4))
-async def test_each_version_is_found_if_holders_keep_different_ones(seed: int) -> None:
+async def test_each_version_is_found_if_keepers_keep_different_ones(seed: int) -> None:
     me, *others = nodes = members(4)
     rng = random.Random(seed)
     kept = {one: Resolution(1, seen_at=seen_at) for one, seen_at in zip(others, (10.0, 30.0, 20.0), strict=True)}
@@ -117,10 +117,10 @@ async def test_each_version_is_found_if_holders_keep_different_ones(seed: int) -
     assert {one.seen_at for one in await peers.resolutions(NAME)} == {10.0, 20.0, 30.0}
 
 
-async def test_only_holder_is_asked_in_an_outage_although_it_has_just_failed() -> None:
-    me, holder = nodes = members(2)
+async def test_only_keeper_is_asked_in_an_outage_although_it_has_just_failed() -> None:
+    me, keeper = nodes = members(2)
     rng = random.Random(1)
     client = Mock(call=AsyncMock(return_value=Resolution(1)))
     peers = Peers(Gossip(nodes), client, Ranking(float, rng), Bitfields(rng), metrics=Metrics(me.name))
-    peers.ranking.failed(holder)
+    peers.ranking.failed(keeper)
     assert (await peers.resolve(NAME), await peers.resolutions(NAME)) == (None, [Resolution(1)])

@@ -77,7 +77,7 @@ async def test_nodes_that_fetch_share_the_whole_limit(fetching: int, awaited: bo
 
 
 @in_virtual_time
-async def test_next_node_takes_over_from_a_failed_replica() -> None:
+async def test_next_node_takes_over_from_a_failed_keeper() -> None:
     async with Tasks() as tasks:
         cluster = Cluster(20, tasks)
         asyncio.get_running_loop().call_later(5, cluster.dead.add, cluster.order[0])

@@ -474,7 +474,7 @@ async def test_report_of_facts() -> None:
     client = Answering(await answer_to(access_routes(facts), "POST", "/facts", asked))
     facts.local.report.assert_called_once_with(question, is_for_peer=True)
 
-    peers = Mock(advertising=lambda *_: [], best=lambda *_: [], with_replicas=lambda *_: [])
+    peers = Mock(advertising=lambda *_: [], best=lambda *_: [], with_keepers=lambda *_: [])
     assert await FactsClient(peers, live_members_of(2, "url:1"), client, Mock(), Mock()).reports(question) == report
     ((path, sent),) = client.asked
     assert (path, {name: sent[name] for name in asked}) == ("/facts", asked | {"sent_at": ANY})

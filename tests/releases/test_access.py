@@ -135,13 +135,13 @@ def test_own_access_and_own_refusal_outlast_a_new_password(tmp_path: Path, origi
 
 
 def test_deletion_ends_a_401_but_no_refusal_by_404(tmp_path: Path, origin: Origin) -> None:
-    """The holder has another password, with which it shows that the 404 was a refusal."""
+    """The keeper has another password, with which it shows that the 404 was a refusal."""
     revoked = basic("node", "revoked")
     hidden, plain = (Repository(origin, name, {revoked, basic("node", "valid")}) for name in ("hidden", "plain"))
     entries = [{"image": one.image, "node-selector": {"holds": "yes"}} for one in (hidden, plain)]
     options = [*write_list(tmp_path / "peerd.yaml", entries), *QUICK, *options_for(origin)]
     each = [log_in(tmp_path / "revoked", "revoked"), [*log_in(tmp_path / "valid", "valid"), "--node-label=holds=yes"]]
-    with running_releases(tmp_path, [LAST_RELEASE, THIS_TREE], *options, each=each) as (node, holder):
+    with running_releases(tmp_path, [LAST_RELEASE, THIS_TREE], *options, each=each) as (node, keeper):
         wait(node, hidden.image, plain.image)
         for repository, refusal in ((hidden, NOT_FOUND), (plain, UNAUTHORIZED)):
             assert repository.parts_for(node) == ALL_PARTS
@@ -149,10 +149,10 @@ def test_deletion_ends_a_401_but_no_refusal_by_404(tmp_path: Path, origin: Origi
             wait_until_refused(node, lambda one=repository: one.gets(node, "manifest"))
 
         node.upgrade()
-        wait_until_joined([node, holder])
+        wait_until_joined([node, keeper])
         for repository in (hidden, plain):
             repository.refusals = dict.fromkeys(repository.readers, NOT_FOUND)
-        node.program.wait_until(lambda: all(one["only_in_cluster"] for one in goals(holder).values()), "deleted")
+        node.program.wait_until(lambda: all(one["only_in_cluster"] for one in goals(keeper).values()), "deleted")
 
         node.program.wait_until(lambda: plain.parts_for(node) == ALL_PARTS, "serving the deleted image")
         assert hidden.parts_for(node) == set()

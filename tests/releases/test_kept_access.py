@@ -77,7 +77,7 @@ def upstreams(origin: Origin) -> Iterator[Upstreams]:
         yield Upstreams(origin, hub)
 
 
-@pytest.mark.parametrize("first", ["holder", "worker"])
+@pytest.mark.parametrize("first", ["keeper", "worker"])
 @pytest.mark.parametrize("is_mixed", [False, True], ids=["before-the-upgrade", "in-a-mixed-cluster"])
 def test_access_to_kept_content_outlasts_the_upgrade(
     tmp_path: Path, upstreams: Upstreams, first: str, *, is_mixed: bool
@@ -93,7 +93,7 @@ def test_access_to_kept_content_outlasts_the_upgrade(
         *QUICK,
     ]
     each = [["--node-label=pool=system", "--registry-auth", str(write_auths(tmp_path, logins))], [], []]
-    names = ["holder", "worker", "unused"]
+    names = ["keeper", "worker", "unused"]
     releases = [THIS_TREE if is_mixed and name == first else LAST_RELEASE for name in names]
     upstreams.allow("node", "valid", "revoked")
     with running_releases(tmp_path, releases, *options, each=each) as nodes:
@@ -124,5 +124,5 @@ def test_access_to_kept_content_outlasts_the_upgrade(
             wait_until_joined(nodes)
         check(worker, unused)
 
-        end_node(worker)  # It has handed to the holder what it learned as the release.
+        end_node(worker)  # It has handed to the keeper what it learned as the release.
         check(unused)

@@ -22,8 +22,8 @@ SECONDS = 20.0
 _WAITS_FOR_PEERS = (
     "app.peer_rpc.access_facts:RESPONSE_SECONDS",
     "app.access.records.replication:DENIAL_SECONDS",
-    "app.keep.replica_versions:ASK_AND_CHECK_SECONDS",
-    "app.keep.replica_versions:ASK_SECONDS",
+    "app.keep.keeper_versions:ASK_AND_CHECK_SECONDS",
+    "app.keep.keeper_versions:ASK_SECONDS",
     "app.swarm.swarm:LEASES_SECONDS",
 )
 """The timeouts that do not grow with `Delays.timeout`."""

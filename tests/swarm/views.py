@@ -37,7 +37,7 @@ class FakeView:
     def near_holders(self, _chunk):
         return self.near
 
-    def replicas(self):
+    def keepers(self):
         return self.keeping
 
     def lease_holder(self, _chunk):

@@ -1,7 +1,7 @@
-"""Simulates a pull during an outage, on a new node whose only peer is this holder.
+"""Simulates a pull during an outage, on a new node whose only peer is this keeper.
 
-A holder runs such a dry run to find out which clients could get its copy; see `readiness`. The dry run decides by the
-holder's own facts. If one is missing, it first stores what the peers know, so the result holds when they are gone.
+A keeper runs such a dry run to find out which clients could get its copy; see `readiness`. The dry run decides by the
+keeper's own facts. If one is missing, it first stores what the peers know, so the result holds when they are gone.
 """
 
 from collections.abc import Awaitable, Callable, Hashable
@@ -122,7 +122,7 @@ class OfflineAuthorizer(Authorizer):
     """The authorizer for a dry run."""
 
     async def kept_version(self, tag: Name) -> KeptTag | None:
-        """Return None, so that the dry run resolves tags from this copy alone, and not from other holders."""
+        """Return None, so that the dry run resolves tags from this copy alone, and not from other keepers."""
         return None
 
 

@@ -60,7 +60,7 @@ class NodeLogin:
             return [anybody, ACCEPTED_BEFORE]
         await self._facts.note_password(own, own.client)
         if is_missing:
-            await self._facts.replication.exchange_with_holders(scope, as_holder=True)
+            await self._facts.replication.exchange_with_keepers(scope, as_keeper=True)
             await self._facts.record_login(own, own.client, now_ms())
         return [anybody, ClientRole(ClientGroup.NODES, as_node=own), ACCEPTED_BEFORE]
 

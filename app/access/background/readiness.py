@@ -1,7 +1,7 @@
 """Finds out which clients could get a kept copy during an outage.
 
-The replica (the node with the copy) simulates a pull without upstream for each kind of client; see `dry_run`. If the
-pull fails while upstream is up, a grant may merely be missing. The replica then sends that client's requests to
+The keeper (the node with the copy) simulates a pull without upstream for each kind of client; see `dry_run`. If the
+pull fails while upstream is up, a grant may merely be missing. The keeper then sends that client's requests to
 upstream, and simulates the pull once more.
 """
 
@@ -24,11 +24,11 @@ from app.errors import ContentUnknown, PeerdError, UpstreamDenied, UpstreamForbi
 from app.resolver.build import Core
 
 ASK_SECONDS = 120.0
-"""A replica sends a simulated client's requests to upstream, to get missing grants. This is the total timeout for those
+"""A keeper sends a simulated client's requests to upstream, to get missing grants. This is the total timeout for those
 requests, so that a slow upstream cannot stall the readiness check."""
 
 POD_CHECKS = 10
-"""If the dry run shows that clients of the pod listener cannot get a kept copy, the replica repeats the dry run after
+"""If the dry run shows that clients of the pod listener cannot get a kept copy, the keeper repeats the dry run after
 this many of its periodic checks."""
 
 
@@ -37,7 +37,7 @@ class ClientGroup(StrEnum):
 
     EVERYBODY = "everybody"
     NODES = "nodes"
-    """Clients on any node that has the same node credential as the replica, and also the clients in `ACCEPTED`."""
+    """Clients on any node that has the same node credential as the keeper, and also the clients in `ACCEPTED`."""
 
     ACCEPTED = "accepted"
     """Only clients with a credential that upstream has accepted before."""
@@ -51,7 +51,7 @@ class ClientRole:
         client_group: the group for which the copy is ready if this client's pull works.
         authorization: the client's `Authorization` header, if any.
         as_node: an access request with the node credential, if the client may use that credential.
-        may_ask: whether the replica may send this client's requests to upstream, to get missing grants.
+        may_ask: whether the keeper may send this client's requests to upstream, to get missing grants.
         requester: whether the client is a local client or a pod at the pod listener.
     """
 
@@ -125,7 +125,7 @@ class Servable:
         client_group: the widest group of clients that can get the copy.
         remark: a note for the operator, if the pod listener cannot serve the copy.
         copy: the input of the check.
-        repeat_after: after how many of the replica's periodic checks to repeat the dry run, because more clients may be
+        repeat_after: after how many of the keeper's periodic checks to repeat the dry run, because more clients may be
             able to get the copy by then. Infinity if no such change is expected.
         decisions: functions that repeat the dry run's decisions with the latest facts.
     """
@@ -183,7 +183,7 @@ class ReadinessCheck:
 
     async def check(self, copy: CheckedCopy, pull: DryRunPull) -> Servable | Unservable:
         """Find the widest client group that can get a copy without upstream."""
-        await self.facts.replication.exchange_with_holders(copy.scope, as_holder=True)
+        await self.facts.replication.exchange_with_keepers(copy.scope, as_keeper=True)
         return await _CheckAttempt(self, copy, pull).widest_client_group()
 
 
@@ -219,7 +219,7 @@ class _CheckAttempt:
 
     async def _servable_for(self, role: ClientRole, dry_run: DryRun) -> Servable:
         if (own := role.as_node) is not None:
-            await self.readiness.facts.note_password(own, own.client, as_holder=True)
+            await self.readiness.facts.note_password(own, own.client, as_keeper=True)
         remark = None
         if self.copy.is_for_pods and self.readiness.policy.uses_records and role is self.copy.roles[0]:
             _, error = await self._simulate(replace(role, requester=Requester.POD, may_ask=True))

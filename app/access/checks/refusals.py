@@ -63,14 +63,14 @@ class Refusals:
         return UpstreamDown(f"{error}; it is kept only for clients that may read it in an outage")
 
     async def _heed_404(self, request: AccessRequest[Any], identity: Identity, error: ContentUnknown) -> None:
-        """Record a 404 for a digest. If it is kept, a holder finds out whether that was a denial or a deletion."""
+        """Record a 404 for a digest. If it is kept, a keeper finds out whether that was a denial or a deletion."""
         is_absent = self.check_cache.is_fresh(request, identity, self.fallbacks.ttl_seconds)
         is_logged_in = not isinstance(error, UnknownWithoutLogin)
         if is_logged_in:
             await self._record(request, identity, error, Outcome.MISSING)
         location = request.location
         is_listed = request.scope in self.kept.scopes()
-        # Only for a client that had access. Otherwise any client could make the holders send any number of requests.
+        # Only for a client that had access. Otherwise any client could make the keepers send any number of requests.
         if is_listed and not isinstance(location, FileAtUrl) and await self.fallbacks.was_granted(request, identity):
             is_at_upstream = await self.kept.is_at_upstream(location, is_public=identity == ANONYMOUS)
             if is_at_upstream and is_logged_in:
@@ -88,16 +88,14 @@ class Refusals:
             await self._record(request, identity, error, Outcome.REFUSED)
 
     async def _is_maintenance(self, request: AccessRequest[T], lookup: UpstreamLookup[T], identity: Identity) -> bool:
-        """Return whether the holders get a page too, or the page has gone at a second request for kept content.
+        """Return whether the keepers get a page too, or the page has gone at a second request for kept content.
 
-        If no holder can tell, their own credential shows what they would have got.
+        If no keeper can tell, their own credential shows what they would have got.
         """
         scope = request.repository
-        if (is_for_all := await self.facts.replication.is_maintenance(scope, identity)) or not self.kept.replicas(
-            scope
-        ):
+        if (is_for_all := await self.facts.replication.is_maintenance(scope, identity)) or not self.kept.keepers(scope):
             return bool(is_for_all)
-        if is_for_all is None and identity.is_own_node_credential and await self.facts.is_of_holders(request, identity):
+        if is_for_all is None and identity.is_own_node_credential and await self.facts.is_of_keepers(request, identity):
             return True
         try:
             version = await lookup.ask(identity, Login())

@@ -40,7 +40,7 @@ from app.resolver.fingerprints import Fingerprints
 
 RENEWAL_MS = 1000
 """How much newer a repeated authorization must be to be recorded again, unless it ends a refusal. Otherwise each layer
-of a pull would cause a write, and an exchange with the holders."""
+of a pull would cause a write, and an exchange with the keepers."""
 
 VOUCHED_MAX = 16_384
 """For how many digests a node remembers that the cluster's copy may be served for a host."""
@@ -111,7 +111,7 @@ class ClusterFacts:
     # During an outage
 
     async def consult(self, request: AccessRequest[Any], key: ContentKey) -> Knowledge:
-        """Gather what this node, its peers and the holders know about the content `key`, for any identity."""
+        """Gather what this node, its peers and the keepers know about the content `key`, for any identity."""
         own, *of_parent = await asyncio.gather(*(self.report(scope, key, request) for scope in request.scopes))
         facts_of_parent = Facts(fact for report in of_parent for fact in report.facts)
         return Knowledge(
@@ -119,10 +119,10 @@ class ClusterFacts:
         )
 
     async def report(self, scope: Name, key: ContentKey, request: AccessRequest[Any]) -> Report:
-        """Return the reports of this node, of peers that have the content `key`, and of the scope's holders."""
+        """Return the reports of this node, of peers that have the content `key`, and of the scope's keepers."""
         question = Question(scope, key, request.location.host, is_for_outage=True)
-        holders, groups = self.replication.holders(scope), self._kept.replica_groups(key, scope)
-        theirs = await self.peers.reports(question, holders=holders, groups=groups)
+        keepers, groups = self.replication.keepers(scope), self._kept.keeper_groups(key, scope)
+        theirs = await self.peers.reports(question, keepers=keepers, groups=groups)
         return self._noted(question, self.local.report(question) | theirs)
 
     async def client_in(
@@ -261,11 +261,11 @@ class ClusterFacts:
         shown = (self.of(request.scope).shown(content_id(request.key), one) for one in viewers if request.key)
         self._store.remove(request.scope, [one for one in shown if one is not None and one.date == UNDATED])
 
-    async def is_of_holders(self, request: AccessRequest[Any], node: Identity) -> bool:
-        """Return whether a holder has vouched for this node's password as its own."""
+    async def is_of_keepers(self, request: AccessRequest[Any], node: Identity) -> bool:
+        """Return whether a keeper has vouched for this node's password as its own."""
         presented = (await self.principals(request, node)).presented
         theirs = await asyncio.gather(
-            *(self.peers.exchange(one, request.scope, ()) for one in self.replication.holders(request.scope))
+            *(self.peers.exchange(one, request.scope, ()) for one in self.replication.keepers(request.scope))
         )
         return any(Facts(facts).date(presented, [Outcome.VOUCHED]) > UNDATED for facts in filter(None, theirs))
 
@@ -290,14 +290,14 @@ class ClusterFacts:
             if self._store.add(request.scope, list(ended)):
                 self.replication.note_news(request.scope)
 
-    async def note_password(self, request: AccessRequest[Any], node: Identity, *, as_holder: bool = False) -> None:
+    async def note_password(self, request: AccessRequest[Any], node: Identity, *, as_keeper: bool = False) -> None:
         """Remember this node's current password for a repository.
 
-        A holder that has access also vouches for that password. Other nodes with the new password can then read the
+        A keeper that has access also vouches for that password. Other nodes with the new password can then read the
         kept copy in an outage, even if upstream has not seen it yet.
         """
         scope, client = request.scope, await self.principals(request, node)
-        may_vouch = self.of(scope).is_member(THIS_NODE) and (as_holder or self.replication.is_holder(scope))
+        may_vouch = self.of(scope).is_member(THIS_NODE) and (as_keeper or self.replication.is_keeper(scope))
         if may_vouch and self._store.add(scope, self._vouched_for(scope, client)):
             self.replication.note_news(scope)
 

@@ -58,9 +58,9 @@ class Peers(Protocol):
         return Report()
 
     async def reports(
-        self, question: Question, *, holders: Collection[str] = (), groups: Sequence[Collection[str]] = ()
+        self, question: Question, *, keepers: Collection[str] = (), groups: Sequence[Collection[str]] = ()
     ) -> Report:
-        """Return the reports of several such peers, of `holders`, and of some nodes of each of the `groups`."""
+        """Return the reports of several such peers, of `keepers`, and of some nodes of each of the `groups`."""
         return Report()
 
     async def reports_on(self, question: Question, principal: str) -> Report:
@@ -87,7 +87,7 @@ class Peers(Protocol):
         return None
 
     async def gets_page(self, name: str, scope: Name) -> bool | None:
-        """Ask a holder whether upstream sends it a login or maintenance page; None if it cannot tell."""
+        """Ask a keeper whether upstream sends it a login or maintenance page; None if it cannot tell."""
         return None
 
 

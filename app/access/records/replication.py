@@ -1,10 +1,10 @@
 """Sends the facts about principals to the nodes that must know them before an outage.
 
-- The holders of kept content get all such facts about its scope, because the node that learned one may leave.
+- The keepers get all such facts about a kept scope, because the node that learned one may leave.
 - Every node that knows a principal to be allowed gets its denial.
 
 Both use one exchange: a node sends its facts about a scope's principals, and gets those of the other node in return.
-A holder stores them all. Any other node stores only those about principals of which it knows something already.
+A keeper stores them all. Any other node stores only those about principals of which it knows something already.
 """
 
 import asyncio
@@ -23,8 +23,8 @@ from app.concurrency.single_flight import SingleFlight
 from app.concurrency.tasks import Tasks
 from app.content.names import Name
 
-REPLICAS_ASKED_MAX = 3
-"""With how many holders a node exchanges facts. All nodes choose them in the same order, so the same few holders
+KEEPERS_ASKED_MAX = 3
+"""With how many keepers a node exchanges facts. All nodes choose them in the same order, so the same few keepers
 receive the results of all access checks."""
 
 DENIAL_SECONDS = 1.0
@@ -35,16 +35,16 @@ RETRY_SECONDS = 2.0
 """The shortest pause before unchanged facts are sent again, so that an unresponsive node is not flooded."""
 
 POLL_SECONDS = 1.0
-"""How often a node checks whether the holders have changed, or an exchange is due."""
+"""How often a node checks whether the keepers have changed, or an exchange is due."""
 
 LOOKUPS_PER_SECOND = 2000
-"""How many holders a node looks up per second at most while it polls, to limit CPU time."""
+"""How many keepers a node looks up per second at most while it polls, to limit CPU time."""
 
 DENIALS_PER_SECOND = 100
 """For how many denials per second at most a node looks for peers that have missed them."""
 
 GATHER_SECONDS = 0.05
-"""The pause after each exchange with the holders. All changes during the pause are sent together."""
+"""The pause after each exchange with the keepers. All changes during the pause are sent together."""
 
 EXCHANGES_AT_ONCE = 4
 
@@ -54,15 +54,15 @@ FACTS_AT_ONCE = 4000
 
 @dataclass(frozen=True, slots=True)
 class _Exchanged:
-    """With which holders a scope's facts were last exchanged, since when, and when that is due again."""
+    """With which keepers a scope's facts were last exchanged, since when, and when that is due again."""
 
-    holders: Sequence[str]
+    keepers: Sequence[str]
     since: float
     due_at: float
 
 
 class Replication:
-    """Exchanges the facts of the node `me`. A holder repeats its exchanges at least every `interval_seconds`."""
+    """Exchanges the facts of the node `me`. A keeper repeats its exchanges at least every `interval_seconds`."""
 
     def __init__(
         self, me: str, store: FactStore, kept: Kept, peers: Peers, tasks: Tasks, *, interval_seconds: float
@@ -79,29 +79,29 @@ class Replication:
         self._telling: SingleFlight[tuple[Name, str], None] = SingleFlight()
         self._checking: SingleFlight[Name, bool | None] = SingleFlight()
 
-    def is_holder(self, scope: Name) -> bool:
+    def is_keeper(self, scope: Name) -> bool:
         """Return whether this node keeps content of a scope."""
-        return self._me in self._kept.replicas(scope)
+        return self._me in self._kept.keepers(scope)
 
-    def holders(self, scope: Name) -> list[str]:
-        """Return the other holders that get this node's facts about a scope."""
-        first = self._kept.replicas(scope)[: REPLICAS_ASKED_MAX + 1]
-        return [name for name in first if name != self._me][:REPLICAS_ASKED_MAX]
+    def keepers(self, scope: Name) -> list[str]:
+        """Return the other keepers that get this node's facts about a scope."""
+        first = self._kept.keepers(scope)[: KEEPERS_ASKED_MAX + 1]
+        return [name for name in first if name != self._me][:KEEPERS_ASKED_MAX]
 
     # One exchange
 
     def serve_exchange(self, scope: Name, theirs: Sequence[Fact]) -> list[Fact]:
         """Handle another node's `Peers.exchange`."""
-        self._take(scope, theirs, as_holder=self.is_holder(scope))
+        self._take(scope, theirs, as_keeper=self.is_keeper(scope))
         return self._for_peers(scope)
 
-    async def _exchange(self, name: str, scope: Name, *, as_holder: bool = False) -> bool:
+    async def _exchange(self, name: str, scope: Name, *, as_keeper: bool = False) -> bool:
         """Exchange facts with one node, and return whether it has responded."""
         known = self._store.of(scope)
         withheld = [one for one in known.all_verdicts() if not known.is_for_peers(one)]
         if (theirs := await self._peers.exchange(name, scope, self._for_peers(scope))) is None:
             return False
-        self._take(scope, theirs, as_holder=as_holder or self.is_holder(scope))
+        self._take(scope, theirs, as_keeper=as_keeper or self.is_keeper(scope))
         # A denial is sent only once its principal is known to have been allowed.
         return not any(map(known.is_for_peers, withheld)) or await self._exchange(name, scope)
 
@@ -113,15 +113,15 @@ class Replication:
         facts: list[Fact] = [*known.all_verdicts(), *sorted(shown, key=lambda one: one.date, reverse=True)]
         return list(filter(known.is_for_peers, facts))[:FACTS_AT_ONCE]
 
-    def _take(self, scope: Name, theirs: Sequence[Fact], *, as_holder: bool) -> None:
+    def _take(self, scope: Name, theirs: Sequence[Fact], *, as_keeper: bool) -> None:
         known = self._store.of(scope)
-        self._store.add(scope, [one for one in theirs if as_holder or known.verdicts(one.principal or "")])
+        self._store.add(scope, [one for one in theirs if as_keeper or known.verdicts(one.principal or "")])
 
     # Denials
 
     async def tell_denial(self, scope: Name, principal: str, *, is_new: bool) -> None:
         """Send a denial that this node has just stored to the nodes that need it. Wait briefly if it is new."""
-        if names := {*self._peers.knowing(scope, principal), *(self.holders(scope) if is_new else ())}:
+        if names := {*self._peers.knowing(scope, principal), *(self.keepers(scope) if is_new else ())}:
             self.note_news(scope)
             telling = self._tasks.create_task(self._tell(scope, principal, names), name="telling a denial")
             await asyncio.wait([telling], timeout=DENIAL_SECONDS if is_new else 0)
@@ -134,7 +134,7 @@ class Replication:
         async def tell_all() -> None:
             await asyncio.gather(*(in_turn() for _ in range(2 * EXCHANGES_AT_ONCE)))
 
-        left = iter(sorted(names, key=lambda name: name not in self.holders(scope)))
+        left = iter(sorted(names, key=lambda name: name not in self.keepers(scope)))
         await self._telling.ask((scope, principal), tell_all)
 
     async def repeat_denials(self) -> None:
@@ -147,40 +147,40 @@ class Replication:
                 if number % DENIALS_PER_SECOND == 0:
                     await asyncio.sleep(1)
 
-    # Holders
+    # Keepers
 
     def note_news(self, scope: Name) -> None:
-        """Have the holders of a scope informed in the background, if it has any."""
+        """Have the keepers of a scope informed in the background, if it has any."""
         if scope in self._kept.scopes():
             self._news.add(scope)
             self._woken.set()
 
-    async def exchange_with_holders(self, scope: Name, *, as_holder: bool = False) -> None:
-        """Exchange a scope's facts with its holders. `as_holder` is for a node that is about to become one."""
-        holders = self.holders(scope)
-        responded = await asyncio.gather(*(self._exchange(name, scope, as_holder=as_holder) for name in holders))
+    async def exchange_with_keepers(self, scope: Name, *, as_keeper: bool = False) -> None:
+        """Exchange a scope's facts with its keepers. `as_keeper` is for a node that is about to become one."""
+        keepers = self.keepers(scope)
+        responded = await asyncio.gather(*(self._exchange(name, scope, as_keeper=as_keeper) for name in keepers))
         now, last = time.monotonic(), self._exchanged.get(scope)
-        since = last.since if last is not None and last.holders == holders else now
-        # A new holder may not have known that it is one, so the pause grows only with the time since the last change.
-        pause = min(now - since, self._interval_seconds) if self.is_holder(scope) else now - since
-        self._exchanged[scope] = _Exchanged(holders, since, now + max(pause if all(responded) else 0, RETRY_SECONDS))
+        since = last.since if last is not None and last.keepers == keepers else now
+        # A new keeper may not have known that it is one, so the pause grows only with the time since the last change.
+        pause = min(now - since, self._interval_seconds) if self.is_keeper(scope) else now - since
+        self._exchanged[scope] = _Exchanged(keepers, since, now + max(pause if all(responded) else 0, RETRY_SECONDS))
 
     async def run(self) -> None:
-        """Exchange the facts of each kept scope when they or its holders change, and periodically, until cancelled."""
+        """Exchange the facts of each kept scope when they or its keepers change, and periodically, until cancelled."""
         slots = asyncio.Semaphore(EXCHANGES_AT_ONCE)
         running: set[Name] = set()
 
         async def exchange(scope: Name) -> None:
             async with slots:
                 self._news.discard(scope)
-                await self.exchange_with_holders(scope)
+                await self.exchange_with_keepers(scope)
             await asyncio.sleep(GATHER_SECONDS)
             running.remove(scope)
             if scope in self._news:
                 self._woken.set()
 
         poll_at, seen = 0.0, None
-        holders: dict[Name, list[str]] = {}
+        keepers: dict[Name, list[str]] = {}
         async with asyncio.TaskGroup() as tasks:
             while True:
                 self._woken.clear()
@@ -188,11 +188,11 @@ class Replication:
                 if time.monotonic() >= poll_at:
                     if (inputs := (self._kept.revision(), self._store.revision)) != seen:
                         seen = inputs
-                        holders = {one: self.holders(one) for one in filter(self._has_logins, self._kept.scopes())}
-                        self._exchanged = {one: last for one, last in self._exchanged.items() if one in holders}
-                    due |= {scope for scope, names in holders.items() if self._is_due(scope, names)}
+                        keepers = {one: self.keepers(one) for one in filter(self._has_logins, self._kept.scopes())}
+                        self._exchanged = {one: last for one, last in self._exchanged.items() if one in keepers}
+                    due |= {scope for scope, names in keepers.items() if self._is_due(scope, names)}
                     poll_at = time.monotonic() + max(
-                        POLL_SECONDS, REPLICAS_ASKED_MAX * len(holders) / LOOKUPS_PER_SECOND
+                        POLL_SECONDS, KEEPERS_ASKED_MAX * len(keepers) / LOOKUPS_PER_SECOND
                     )
                 for scope in due - running:
                     running.add(scope)
@@ -205,19 +205,19 @@ class Replication:
         known = self._store.of(scope)
         return known.denies(PUBLIC) or any(one.principal != PUBLIC for one in known.all_verdicts())
 
-    def _is_due(self, scope: Name, holders: Sequence[str]) -> bool:
+    def _is_due(self, scope: Name, keepers: Sequence[str]) -> bool:
         last = self._exchanged.get(scope)
-        return last is None or last.holders != holders or time.monotonic() >= last.due_at
+        return last is None or last.keepers != keepers or time.monotonic() >= last.due_at
 
     # Telling a maintenance page from a login page
 
     async def is_maintenance(self, scope: Name, identity: Identity) -> bool | None:
-        """Return whether the page that a credential got goes to the holders too, and so is not a denial.
+        """Return whether the page that a credential got goes to the keepers too, and so is not a denial.
 
-        If no holder can tell, the result is None, unless this node is to keep the content with the same credential.
+        If no keeper can tell, the result is None, unless this node is to keep the content with the same credential.
         """
-        checks = [self._peers.gets_page(name, scope) for name in self.holders(scope)]
-        if self.is_holder(scope):
+        checks = [self._peers.gets_page(name, scope) for name in self.keepers(scope)]
+        if self.is_keeper(scope):
             checks.append(self.gets_page(scope))
         found = [one for one in await asyncio.gather(*checks) if one is not None]
         return all(found) if found else await self._kept.keeps_with(scope, identity) or None

@@ -96,7 +96,7 @@ class Principals:
         presented: the principal of the identity's credential and signature, in the request's scope.
         user: for a password, a short hash of the user name.
         is_node: whether the identity is the node credential, so that the facts about `THIS_NODE` apply too.
-        former: the principal of the node's previous password. For a while after a change, holders know only that one.
+        former: the principal of the node's previous password. For a while after a change, keepers know only that one.
         parent: the principal in the parent repository, if the request is for a URL that belongs to one.
     """
 
@@ -120,10 +120,10 @@ class Knowledge:
         content: its `content_id`.
         facts: what nodes know about the request's scope.
         of_parent: what they know about the repository to which the requested URL belongs.
-        is_kept: whether a holder keeps the content.
+        is_kept: whether a keeper keeps the content.
         is_public: whether the version is known to be a response to an anonymous request, without a fact.
         is_deleted: whether upstream has deleted this part of a kept image, so that a 404 for it was no denial.
-        is_ready: whether this is a kept file that has passed each holder's last check. The holders then decide
+        is_ready: whether this is a kept file that has passed each keeper's last check. The keepers then decide
             whether it is gone, and not the 404 that an anonymous client has got.
         shares_imports: whether every client may read the content if it belongs to an imported image.
         is_unrestricted_by_policy: whether every client may read the content, because of `--consent cluster`.
@@ -217,7 +217,7 @@ def is_denied(known: Knowledge, client: Principals) -> bool:
     parent, of_parent = client.parent or "", known.of_parent
     if of_parent.denies(parent) and of_parent.date(parent, DENYING) >= facts.date(client.presented, ALLOWING):
         return True
-    # A holder would take a 404 for the node credential for a deletion, but an outage may have begun before it could
+    # A keeper would take a 404 for the node credential for a deletion, but an outage may have begun before it could
     # ask.
     is_excused = (
         known.is_deleted or (client.is_node and known.is_kept) or (client.presented == PUBLIC and known.is_ready)

@@ -63,13 +63,13 @@ class Outcome(StrEnum):
     """It was allowed where anonymous requests are not, so it may also read what upstream has shown to others."""
 
     VOUCHED = "vouched"
-    """It is the new password of a holder that is a `MEMBER`. Upstream may not have seen it, so this ends no denial."""
+    """It is the new password of a keeper that is a `MEMBER`. Upstream may not have seen it, so this ends no denial."""
 
     DENIED = "denied"
     """401 or 403."""
 
     HIDDEN = "hidden"
-    """A 404 that a holder has shown to be a denial, by getting the same content."""
+    """A 404 that a keeper has shown to be a denial, by getting the same content."""
 
     REFUSED = "refused"
     """Another 4xx or a login page. This says nothing about the rest of a repository, and is not sent to peers."""

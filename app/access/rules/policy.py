@@ -43,7 +43,7 @@ class AccessPolicy:
             soon.
         repeats_for_names: whether errors are also cached for requests by URL or model name, and not only for requests
             by digest.
-        records_denials: whether denials are recorded. This is off when a holder tests what a pod would get.
+        records_denials: whether denials are recorded. This is off when a keeper tests what a pod would get.
         shares_imports: whether images that were imported into containerd are shared even if they are not kept.
         checks_each_pull: whether a pull by digest asks the registry however fresh the verdict is. `--consent-ttl` turns
             this off.

@@ -56,7 +56,7 @@ class NodeMirrors:
             async with Tasks() as tasks:
                 if self._settings.hosts:
                     _log_start(await disk(partial(watcher.start, self._folder)))
-                    tasks.keep_running(partial(_check, watcher, disk), name="keeping mirror files")
+                    tasks.keep_running(partial(_check, watcher, disk), name="watching hosts.toml")
                 tasks.keep_running(partial(self._repair, disk), name="keeping the mirror's certificate")
                 yield
         finally:

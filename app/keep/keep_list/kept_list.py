@@ -1,6 +1,6 @@
 """Holds the operator's list of content to keep, and computes this node's goals from it.
 
-A goal is an image, model or file that this node should keep, and a replica is a node that has a complete copy of it.
+A goal is an image, model or file that this node should keep, and a keeper is a node that has a complete copy of it.
 `KeptList.set_entries` and `KeptList.reconcile` change the state. The other public methods are queries.
 """
 
@@ -133,7 +133,7 @@ class KeptList:
                 goals[identity] = max(mine, key=lambda goal: goal.unpack)
             elif (kept_copy := self.kept_copies.get(identity)) is not None:
                 goals[identity] = goal = replace(entries[0].goal, unpack=False)
-                if self._has_enough_other_replicas(goal, kept_copy.version):
+                if self._has_enough_other_keepers(goal, kept_copy.version):
                     spare[identity] = goal
         if goals != self.goals:
             self._change_count += 1
@@ -157,15 +157,15 @@ class KeptList:
         if (kept_copy := self.kept_copies.get(goal_id)) is None:
             return None
         same = {
-            goal: self.replicas(goal, kept_copy.content) for goal in self.listed() if goal.subject == kept_copy.subject
+            goal: self.keepers(goal, kept_copy.content) for goal in self.listed() if goal.subject == kept_copy.subject
         }
-        if any(self.advertisements.me in replicas for replicas in same.values()):
+        if any(self.advertisements.me in keepers for keepers in same.values()):
             return None
-        return next((goal for goal, replicas in same.items() if replicas), None)
+        return next((goal for goal, keepers in same.items() if keepers), None)
 
-    def _has_enough_other_replicas(self, goal: Goal, version: str) -> bool:
+    def _has_enough_other_keepers(self, goal: Goal, version: str) -> bool:
         copies = max(one.copies or 1 for one in self.entries_of(goal.id))
-        return len(self.replicas(goal, version) - {self.advertisements.me}) >= copies
+        return len(self.keepers(goal, version) - {self.advertisements.me}) >= copies
 
     def _unlisted(self) -> dict[str, KeptCopy]:
         return {
@@ -180,8 +180,8 @@ class KeptList:
             return []
 
         def has_copy(goal: Goal) -> bool:
-            of_other_platforms = self.replicas(goal, kept_copy.version) - self.replicas(goal, kept_copy.content)
-            return bool(self.replicas(goal) - of_other_platforms)
+            of_other_platforms = self.keepers(goal, kept_copy.version) - self.keepers(goal, kept_copy.content)
+            return bool(self.keepers(goal) - of_other_platforms)
 
         related = (goal for goal in self.listed() if goal.subject == kept_copy.subject)
         return [goal for goal in related if self._edits.may_replace(goal_id, goal.id) and not has_copy(goal)]
@@ -272,7 +272,7 @@ class KeptList:
         """Return the goal and reference of each listed image that matches `name`, which is a tag or a repository."""
         return self._images.get(name, ())
 
-    def replicas(self, goal: Goal, *version: str) -> frozenset[str]:
+    def keepers(self, goal: Goal, *version: str) -> frozenset[str]:
         """Return the live nodes that advertise a complete copy of a goal.
 
         If `version` is given, only copies that match it count. It may be a `KeptCopy.version` (such as a digest) or a
@@ -281,25 +281,25 @@ class KeptList:
         return self.advertisements.nodes(AdvertisementKind.HOLDS.about(goal.id, *version))
 
     def is_irreplaceable(self, goal: Goal) -> bool:
-        """Return whether some replica has found that upstream does not provide a goal at the moment."""
+        """Return whether some keeper has found that upstream does not provide a goal at the moment."""
         return bool(self.advertisements.nodes(AdvertisementKind.IRREPLACEABLE.about(goal.id)))
 
-    def is_first_replica(self, goal: Goal) -> bool:
+    def is_first_keeper(self, goal: Goal) -> bool:
         """Return whether this node comes first in `ranked` among the nodes with the same copy of a goal."""
         kept_copy = self.kept_copies.get(goal.id)
-        return kept_copy is not None and ranked(goal.id, self.replicas(goal, kept_copy.content))[:1] == (
+        return kept_copy is not None and ranked(goal.id, self.keepers(goal, kept_copy.content))[:1] == (
             self.advertisements.me,
         )
 
-    def replicas_for(self, entry: ListEntry, replicas: frozenset[str]) -> frozenset[str]:
-        """Return those of a goal's `replicas` that count towards one list entry.
+    def keepers_for(self, entry: ListEntry, keepers: frozenset[str]) -> frozenset[str]:
+        """Return those of a goal's `keepers` that count towards one list entry.
 
         If the goal is listed several times with different selectors, such as once for each platform, only the nodes
         that match this entry's selector count.
         """
         if len({one.selector for one in self.entries_of(entry.goal.id)}) <= 1:
-            return replicas
-        return replicas & self.advertisements.nodes(AdvertisementKind.CANDIDATE.about(entry.id))
+            return keepers
+        return keepers & self.advertisements.nodes(AdvertisementKind.CANDIDATE.about(entry.id))
 
     def _to_advertise(self, entries: Sequence[ListEntry], now: float) -> Iterator[str]:
         for identity in self._lately_changed if now < self._spread_at else ():
@@ -328,7 +328,7 @@ class KeptList:
             return matches
         view = View(
             advertisements.nodes(AdvertisementKind.CANDIDATE.about(entry.id)),
-            self.replicas(goal),
+            self.keepers(goal),
             advertisements.nodes(AdvertisementKind.FAILS.about(goal.id)),
             self.is_irreplaceable(goal),
         )

@@ -4,9 +4,9 @@ The nodes that match a list entry are ranked by rendezvous hashing. So all nodes
 that joins or leaves moves only its own share of the copies. Four rules refine that:
 
 - A node takes on a new entry only when the other matching nodes have had time to announce themselves.
-- A node that has a copy (a replica) but is no longer chosen keeps the copy until enough chosen nodes have theirs.
+- A node that has a copy (a keeper) but is no longer chosen keeps the copy until enough chosen nodes have theirs.
   `app.keep.retention` then gives it up.
-- A replica that disappears stays chosen for a while, so that a restart moves nothing.
+- A keeper that disappears stays chosen for a while, so that a restart moves nothing.
 - A node that fails to download the goal keeps trying, but does not count towards the wanted number of copies. So the
   next node is chosen too.
 """
@@ -36,14 +36,14 @@ class View:
 
     Attributes:
         candidates: the nodes that have the entry in their own list and match its selector.
-        replicas: the nodes that have a complete copy.
+        keepers: the nodes that have a complete copy.
         failing: the nodes whose last attempt has failed.
-        is_irreplaceable: whether upstream cannot supply the content now. If so, no node waits for a replica that has
+        is_irreplaceable: whether upstream cannot supply the content now. If so, no node waits for a keeper that has
             disappeared.
     """
 
     candidates: frozenset[str]
-    replicas: frozenset[str] = frozenset()
+    keepers: frozenset[str] = frozenset()
     failing: frozenset[str] = frozenset()
     is_irreplaceable: bool = False
 
@@ -56,20 +56,20 @@ class Placement:
         self._me = me
         self._goal_id = goal_id
         self._grace_seconds = grace_seconds
-        self._replicas: frozenset[str] = frozenset()
+        self._keepers: frozenset[str] = frozenset()
         self._away_since: dict[str, float] = {}
 
     def is_mine(self, copies: int, view: View, *, now: float) -> bool:
         """Return whether this node should have one of the `copies`.
 
-        Call this after each change of the view, because it also notices the replicas that disappear.
+        Call this after each change of the view, because it also notices the keepers that disappear.
         """
         chosen = self._chosen(copies, view, self._away(view, now))
         if now < self._announced_at:
-            return self._me in view.replicas
+            return self._me in view.keepers
         if self._me in chosen:
             return True
-        return self._me in view.replicas and len(view.replicas.intersection(chosen)) < copies
+        return self._me in view.keepers and len(view.keepers.intersection(chosen)) < copies
 
     def next_deadline(self, now: float) -> float:
         """Return when the result of `is_mine` may change although the view does not, or infinity if it cannot."""
@@ -78,25 +78,25 @@ class Placement:
         return min(self._away_since.values(), default=math.inf) + self._grace_seconds
 
     def _away(self, view: View, now: float) -> frozenset[str]:
-        """Return the replicas that have disappeared within the grace period, and may only be restarting.
+        """Return the keepers that have disappeared within the grace period, and may only be restarting.
 
         The result is empty if upstream cannot supply the content, because a new copy is then too urgent to wait.
         """
-        gone = dict.fromkeys(self._replicas - view.candidates, now) | self._away_since
+        gone = dict.fromkeys(self._keepers - view.candidates, now) | self._away_since
         self._away_since = {
             name: since
             for name, since in gone.items()
             if name not in view.candidates and now - since < self._grace_seconds
         }
-        self._replicas = view.replicas & view.candidates
+        self._keepers = view.keepers & view.candidates
         return frozenset(() if view.is_irreplaceable else self._away_since)
 
     def _chosen(self, copies: int, view: View, away: frozenset[str]) -> list[str]:
         chosen: list[str] = []
         counted = 0
         for name in ranked(self._goal_id, view.candidates | away if away else view.candidates):
-            if counted == copies or (not view.replicas and len(chosen) == copies + FAILING_MAX):
+            if counted == copies or (not view.keepers and len(chosen) == copies + FAILING_MAX):
                 break
             chosen.append(name)
-            counted += name in view.replicas or name not in view.failing
+            counted += name in view.keepers or name not in view.failing
         return chosen

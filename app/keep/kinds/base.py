@@ -25,7 +25,7 @@ from app.errors import (
 )
 from app.keep.formats import KeptCopy
 from app.keep.goal import Goal, GoalProgress
-from app.keep.replica_versions import CHECK_SECONDS, ReplicaVersions
+from app.keep.keeper_versions import CHECK_SECONDS, KeeperVersions
 from app.keep.rules import Resolved, SeenVersion, UpstreamState
 from app.peer_rpc.documents import PullInstruction
 from app.upstream import UpstreamSource
@@ -56,7 +56,7 @@ class KeepContext:
     """
 
     puller: Puller
-    versions: ReplicaVersions
+    versions: KeeperVersions
     access: ContentAccess
     readiness: ReadinessCheck
     login: NodeLogin

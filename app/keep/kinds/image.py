@@ -73,7 +73,7 @@ class KeptImage(KeptContent):
         version = SeenVersion(str(self._image.digest), time.time(), was_named=self._context.pull_through)
         kept_copy = self.kept_copy
         is_well = progress.is_steady and kept_copy is not None and kept_copy.was_named and not kept_copy.is_deleted
-        if self._context.pull_through and (not is_well or self._list.is_first_replica(self.goal)):
+        if self._context.pull_through and (not is_well or self._list.is_first_keeper(self.goal)):
             await self._context.upstream.manifest_stat(self._image.location)
         return version
 
@@ -92,7 +92,7 @@ class KeptImage(KeptContent):
         if not self._context.pull_through or kept_copy is None or kept_copy.version != version:
             return
         progress.checks += 1
-        is_due = progress.checks % PARTS_INTERVALS == 0 and self._list.is_first_replica(self.goal)
+        is_due = progress.checks % PARTS_INTERVALS == 0 and self._list.is_first_keeper(self.goal)
         is_unverified = progress.failures > 0 and not progress.is_checked  # A missing part may be the cause.
         if (
             is_due
@@ -123,7 +123,7 @@ class KeptImage(KeptContent):
         if (digest := self._image.digest) is not None:
             kept = [SeenVersion(str(digest), 0.0, await self._versions.was_named(self.goal))]
         else:
-            kept = await self._versions.of_replicas(self.goal)
+            kept = await self._versions.of_keepers(self.goal)
         # Until an attempt fails, this node's own copy counts even if damaged, because containerd may have the rest.
         if (kept_copy := self.kept_copy) is not None and not progress.failures:
             kept.append(SeenVersion(kept_copy.version, kept_copy.seen_at, kept_copy.was_named))

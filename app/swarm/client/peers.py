@@ -23,7 +23,7 @@ from app.swarm.client import asking
 from app.swarm.client.peer_client import ChunkRequest, Declined, PeerClient, ProgressSink
 from app.swarm.policy import Bitfields, Ranking, Reply, ReplyKind
 from app.swarm.policy.download_rate import DownloadRate
-from app.swarm.policy.peer_selection import REPLICAS_ASKED_MAX
+from app.swarm.policy.peer_selection import KEEPERS_ASKED_MAX
 from peerd_gossip import Member, MemberState, key_hash
 
 log = logging.getLogger(__name__)
@@ -31,7 +31,7 @@ log = logging.getLogger(__name__)
 T = TypeVar("T")
 
 ASKED_MAX = 4
-"""How many of the best-ranked peers are asked for metadata, such as a blob's size. `with_replicas` may add more."""
+"""How many of the best-ranked peers are asked for metadata, such as a blob's size. `with_keepers` may add more."""
 
 SILENT_SECONDS = 0.9
 """A request that fails after at least this many seconds has probably timed out, so the peer is recorded as silent
@@ -197,50 +197,50 @@ class Peers:
     async def resolutions(self, name: Name) -> list[Resolution]:
         """Ask several peers what the tag or URL `name` resolves to, and return all of their responses.
 
-        A few peers that keep the content permanently are among those asked, if there are any (`with_replicas`).
+        A few peers that keep the content permanently are among those asked, if there are any (`with_keepers`).
         """
         texts, path = [advertised.name(name.identity)], protocol.name_path(name)
-        asked = self.with_replicas(self.holders(texts, path)[:ASKED_MAX], texts, path)
+        asked = self.with_keepers(self.holders(texts, path)[:ASKED_MAX], texts, path)
         return await asking.each(asked, lambda member: self.document(member, path, Resolution.from_json))
 
     async def _ask(self, texts: Sequence[str], path: str, read: Callable[[bytes], T]) -> T | None:
         """Request `path` from the peers that advertise any key in `texts`. Return the first valid response, or None."""
-        found = self.with_replicas(self.holders(texts, path)[:ASKED_MAX], texts, path)
-        # Leave out replicas that the ranking avoids, because upstream may respond sooner than they do.
+        found = self.with_keepers(self.holders(texts, path)[:ASKED_MAX], texts, path)
+        # Leave out keepers that the ranking avoids, because upstream may respond sooner than they do.
         asked = [member for member in found if self.best([member], path)]
         return await asking.first(asked, lambda member: self.document(member, path, read), self.delays.next_seconds)
 
-    def with_replicas(
+    def with_keepers(
         self, chosen: Sequence[Member], texts: Sequence[str], path: str, groups: Sequence[Collection[str]] = ()
     ) -> list[Member]:
-        """Return the `chosen` peers plus a few replicas, which are peers that keep the content permanently.
+        """Return the `chosen` peers plus a few keepers, which are peers that keep the content permanently.
 
         `texts` has the keys under which peers advertise the content. `groups` has sets of names of nodes that are
-        expected to be replicas; its last set has all such nodes. The peers that advertise themselves as replicas form
+        expected to be keepers; its last set has all such nodes. The peers that advertise themselves as keepers form
         one more group.
 
-        From each group, peers are added until the result has REPLICAS_ASKED_MAX members of that group, if possible.
+        From each group, peers are added until the result has KEEPERS_ASKED_MAX members of that group, if possible.
         Peers that have failed lately are added only if their group has no others to add.
         """
         having = {member.name: member for member in self.advertising(texts)}
-        # Replicas may have a file under the digest of its bytes, and so advertise none of these keys.
+        # Keepers may have a file under the digest of its bytes, and so advertise none of these keys.
         if groups and having.keys().isdisjoint(groups[-1]):
             having |= {name: one for name in groups[-1] if (one := self.gossip.member(name)) and one != self.gossip.me}
             groups = groups[-1:]
         chosen = list(chosen)
         if set(chosen).issuperset(having.values()):
             return chosen
-        for group in (*groups, self.replicas(texts)):
-            if (lacking := REPLICAS_ASKED_MAX - sum(member.name in group for member in chosen)) > 0:
+        for group in (*groups, self.keepers(texts)):
+            if (lacking := KEEPERS_ASKED_MAX - sum(member.name in group for member in chosen)) > 0:
                 others = [having[name] for name in sorted(having.keys() & group) if having[name] not in chosen]
                 chosen += (self.best(others, path) or others)[:lacking]
         return chosen
 
-    def replicas(self, texts: Iterable[str]) -> list[str]:
-        """Return the sorted names of the replicas: the peers that permanently keep the content of a key in `texts`.
+    def keepers(self, texts: Iterable[str]) -> list[str]:
+        """Return the sorted names of the keepers: the peers that permanently keep the content of a key in `texts`.
 
-        A replica advertises two keys: the ordinary key, and a second key that says that it keeps the content. Requiring
-        both removes nearly all false positives of the Bloom filters, which would outnumber the replicas in a large
+        A keeper advertises two keys: the ordinary key, and a second key that says that it keeps the content. Requiring
+        both removes nearly all false positives of the Bloom filters, which would outnumber the keepers in a large
         cluster.
         """
         names: list[str] = []

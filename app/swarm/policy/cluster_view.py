@@ -24,7 +24,7 @@ class ClusterView(Protocol):
     def near_holders(self, chunk: int) -> Iterable[str]:
         """Return further nodes that might have the chunk, such as nodes that advertise neighbouring chunks."""
 
-    def replicas(self) -> Iterable[str]:
+    def keepers(self) -> Iterable[str]:
         """Return the nodes that advertise that they keep the blob permanently.
 
         These nodes almost certainly have the blob, whereas `whole_holders` may be false positives of Bloom filters.

@@ -15,7 +15,7 @@ A node takes these steps, in the order of their cost for the cluster:
    owner for the whole cluster.
 4. If that owner is a new node, others may not know it yet, so the *former owner* must grant a lease too. To avoid a
    deadlock, the asking node now waits only for a node that is not itself waiting for a peer.
-5. With all leases, it asks the blob's replicas (nodes that keep it permanently), then nodes that have neighbouring
+5. With all leases, it asks the blob's keepers (nodes that keep it permanently), then nodes that have neighbouring
    chunks, and then upstream.
 6. It also asks upstream if several owners have failed, so that failing peers do not make a pull fail.
 
@@ -49,8 +49,8 @@ CHOICE_MIN = 4
 request to the same peer over a slow link. With fewer peers that would not help: there are too few other sources, so all
 nodes would end up fetching the chunks in the same order as that peer."""
 
-REPLICAS_ASKED_MAX = 2
-"""The maximum number of replicas (nodes that keep the content permanently) that are asked in one attempt."""
+KEEPERS_ASKED_MAX = 2
+"""The maximum number of keepers (nodes that keep the content permanently) that are asked in one attempt."""
 
 ROUND_SECONDS, ROUND_SECONDS_MAX = 0.02, 0.4
 """The first and the longest pause in seconds before the peers are asked for a chunk again. The pause doubles each time,
@@ -95,7 +95,7 @@ _NEAR = _Stage(3)
 _FAR = _Stage(2)
 """The stage that asks holders of the chunk in any zone. It is skipped while this node must stay within its zone."""
 
-_REPLICAS = _Stage(REPLICAS_ASKED_MAX)
+_KEEPERS = _Stage(KEEPERS_ASKED_MAX)
 """The stage for the nodes that keep the blob permanently. They are asked before upstream, because a request to an
 upstream that is down may outlast the client's timeout."""
 
@@ -133,7 +133,7 @@ class PeerSelector:
     Attributes:
         awaited: returns whether a client waits for the chunk, which may change.
         upstream_allowed: whether the chunk may come from upstream. If not, the owners are not asked either.
-        is_thorough: whether to ask the former owner, the replicas and unlikely holders before upstream. It is false if
+        is_thorough: whether to ask the former owner, the keepers and unlikely holders before upstream. It is false if
             only a small part of the chunk is needed, because a quick response then matters more than avoiding a second
             download from upstream.
         by_cells: whether to ask the owners of this node's cells (groups of nodes in a large zone) first.
@@ -306,7 +306,7 @@ class PeerSelector:
     def _next_member(self) -> Ask | None:
         """Return the next request of this round, or None if no node is left to ask.
 
-        Holders come first, then the next owner or lease holder, and finally replicas and unlikely holders.
+        Holders come first, then the next owner or lease holder, and finally keepers and unlikely holders.
         """
         hop = self._next_hop()
         self._begin_hop(hop)
@@ -316,9 +316,7 @@ class PeerSelector:
             return None if hop.member in self._round.asked else self._ask(hop.member, hop.role)
         if not self.is_thorough:
             return None
-        return self._ask_best(lambda _: self.view.replicas(), _REPLICAS) or self._ask_best(
-            self.view.near_holders, _LAST
-        )
+        return self._ask_best(lambda _: self.view.keepers(), _KEEPERS) or self._ask_best(self.view.near_holders, _LAST)
 
     def _begin_hop(self, hop: NextHop | None) -> None:
         """Record that `hop` is the node to ask now, and allow a second request to it in this round where necessary.

@@ -47,7 +47,7 @@ class Machine:
         self.host.inside(partial(self.node.program.wait_until, look, "ready", seconds=START_SECONDS, pause=0.01))
 
     def keeps(self, image: OciImage) -> bool:
-        """Whether the node is a holder with a complete copy."""
+        """Whether the node is a keeper with a complete copy."""
         file = Layout(self.cache).kept
         holdings = json.loads(read_whole(file)).values() if file.exists() else ()
         return any(holding["version"] == str(image.target) for holding in holdings)

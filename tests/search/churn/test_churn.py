@@ -127,7 +127,7 @@ class Churn:
         old = self._publish()
         self._pull_together(old, [self._rng.choice(survivors), *going[: self._rng.randint(0, wave.size)]])
         wait_until_agreed([machine.node for machine in cloud.machines])
-        held = [repository for repository in self._kept if self._holders(repository, survivors)]
+        held = [repository for repository in self._kept if self._keepers(repository, survivors)]
         wanted = {"kept": self._rng.choice(held)} if held else {}
         if not wave.is_registry_down:
             wanted |= {"old": old, "new": self._publish()}
@@ -155,14 +155,14 @@ class Churn:
         return hosts + [self._cloud.new_host() for _ in range(wave.size - len(hosts))]
 
     def _settle(self) -> None:
-        """Wait until all nodes know which are alive, and each kept image has its holders."""
+        """Wait until all nodes know which are alive, and each kept image has its keepers."""
         machines = self._cloud.machines
         _wait_for_members(machines)
         for repository in self._kept:
             wait_until(
-                partial(self._holders, repository, machines),
-                f"holders of {repository}",
-                holds=lambda holders: len(holders) >= KEPT_COPIES,
+                partial(self._keepers, repository, machines),
+                f"keepers of {repository}",
+                holds=lambda keepers: len(keepers) >= KEPT_COPIES,
                 seconds=SETTLE_SECONDS,
             )
 
@@ -177,7 +177,7 @@ class Churn:
         self.heal_seconds.append(time.monotonic() - began)
         self._settle()
 
-    def _holders(self, repository: str, machines: Sequence[Machine]) -> list[str]:
+    def _keepers(self, repository: str, machines: Sequence[Machine]) -> list[str]:
         return [machine.node.name for machine in machines if machine.keeps(self._images[repository])]
 
     def _publish(self) -> str:

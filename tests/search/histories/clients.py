@@ -45,7 +45,7 @@ from tests.search.histories.versions import (
 Statuses = list[int]
 
 PULL_SECONDS, LATE_PULL_SECONDS = 20.0, 60.0
-"""How long ready content may take in any outage, and an image whose tag no holder may have got from the registry."""
+"""How long ready content may take in any outage, and an image whose tag no keeper may have got from the registry."""
 
 NODE_URL = "http://localhost"
 
@@ -258,7 +258,7 @@ class Clients:
 
     def _note_grant(self, visit: Visit, image: Version) -> None:
         if self._images.has_recorded(visit, image):
-            self._world.holders.note_grant(visit, image.repository, visit.machine.parts_of(image))
+            self._world.keepers.note_grant(visit, image.repository, visit.machine.parts_of(image))
 
     async def _read(self, machine: Machine, user: str | None, image: Version) -> None:
         visit = Visit(self._world, machine, user)
@@ -301,7 +301,7 @@ class Clients:
             revision = reply.headers.get("X-Repo-Commit", revision)
             statuses.append(reply.status)
         if (tag, hub, set(statuses)) == (MODEL, "/hf", {200}) and machine.has_recorded(visit.answers):
-            self._world.holders.note_grant(visit, repository_of(tag))
+            self._world.keepers.note_grant(visit, repository_of(tag))
         return statuses
 
     async def _get(self, visit: Visit, path: str, user: str | None, headers: dict[str, str]) -> Reply:

@@ -2,7 +2,7 @@
 
 from typing import Any
 
-from tests.search.histories.history import ALL, HOLDER, WORKERS, History, Step
+from tests.search.histories.history import ALL, KEEPER, WORKERS, History, Step
 from tests.search.histories.machine import EACH_POOL
 from tests.search.histories.parity.examples import EXAMPLES as ABOUT_PARITY
 from tests.search.histories.starts.examples import EXAMPLES as ABOUT_STARTS
@@ -38,7 +38,7 @@ def _moves_and_fails(tag: str) -> History:
 
 
 def _ordinary(*steps: Step, **more: Any) -> History:
-    """The node a is the holder."""
+    """The node a is the keeper."""
     return _history(*steps, pools="xyyy", with_credential="abcd", asks_few=True, **more)
 
 
@@ -177,7 +177,7 @@ EXAMPLES = {
         _step("pull", "b", "alice", MODEL, then=6),
         _step("replace", "b", then=6),
     ),
-    "holder-of-another-platform-has-relayed-a-part": _history(
+    "keeper-of-another-platform-has-relayed-a-part": _history(
         _step("push", CLOSED_INDEX),
         _listed(CLOSED_INDEX, EACH_POOL),
         pools="yxx",
@@ -200,12 +200,12 @@ EXAMPLES = {
     ),
     "silent-home-delays-an-anonymous-request": _history(
         _step("list", ALL, OPEN, EACH_POOL, 1, then=4),
-        _step("cut_off", HOLDER, then=4.05),
+        _step("cut_off", KEEPER, then=4.05),
         pools="yxy",
         with_credential="ab",
         seed=164576904,
     ),
-    "new-holder-of-a-file-has-cached-an-older-version": _history(
+    "new-keeper-of-a-file-has-cached-an-older-version": _history(
         _step("list", ALL, FILE, "y", None, then=6),
         _step("read_in_pod", "c", None, FILE, then=2.5),
         _step("delete", FILE, then=2),
@@ -226,7 +226,7 @@ EXAMPLES = {
         seed=392035377,
         asks_few=True,
     ),
-    "refused-holder-gives-way-after-logins-work-again": _history(
+    "refused-keeper-gives-way-after-logins-work-again": _history(
         _step("list", ALL, CLOSED, None, 1, then=10.5),
         _step("outage", LOGINS_FAIL, then=20.5),
         _step("outage", None, then=5.5),
@@ -236,7 +236,7 @@ EXAMPLES = {
         has_two_platforms=True,
         seed=495045348,
     ),
-    "holder-forgets-the-name-of-a-listing": _history(
+    "keeper-forgets-the-name-of-a-listing": _history(
         _step("read", "c", "alice", FILE, then=1),
         _step("list", ALL, FILE, None, 1, then=6.5),
         _step("delete", FILE, then=0.05),
@@ -272,14 +272,14 @@ EXAMPLES = {
     "replacement-gives-way-at-once": _history(
         _listed(CLOSED, "x"), _step("delete", CLOSED, then=5), _step("edit", CLOSED, OTHER, then=5), PRESS, pools="xy"
     ),
-    "only-holder-lacks-a-chunk": _history(
+    "only-keeper-lacks-a-chunk": _history(
         _listed(CLOSED, "x", None),
         _step("delete", CLOSED, then=2),
-        _step("damage", HOLDER, "length", CLOSED, then=0.5),
+        _step("damage", KEEPER, "length", CLOSED, then=0.5),
         _step("typo", ALL, then=2),
     ),
     "last-copy-is-purged": _history(
-        _listed(CLOSED, "x", None), _step("delete", CLOSED, then=2), _step("purge", HOLDER, CLOSED, then=5), pools="xy"
+        _listed(CLOSED, "x", None), _step("delete", CLOSED, then=2), _step("purge", KEEPER, CLOSED, then=5), pools="xy"
     ),
     "private-copy-in-an-outage": _history(
         _step("read", "c", "alice", CLOSED, then=0.5),
@@ -316,7 +316,7 @@ EXAMPLES = {
         _step("pin", CLOSED, then=4),
         NO_OUTAGE,
     ),
-    "holder-is-refused-between-two-checks": _history(
+    "keeper-is-refused-between-two-checks": _history(
         _listed(CLOSED, "x", None),
         _step("outage", LOGINS_FAIL),
         _step("pull", "a", None, OTHER, then=0.3),
@@ -329,7 +329,7 @@ EXAMPLES = {
         pools="xy",
         with_credential="a",
     ),
-    "holder-has-missed-a-deletion": _history(
+    "keeper-has-missed-a-deletion": _history(
         _listed(CLOSED, "x"),
         _step("read", "c", None, CLOSED, then=2),
         _step("kill", "a"),
@@ -365,12 +365,12 @@ EXAMPLES = {
         _step("lose", OTHER, "blobs"),
         _step("read", "c", "alice", OTHER, then=2),
     ),
-    "new-holder-gets-a-lost-part-from-a-peer": _history(
+    "new-keeper-gets-a-lost-part-from-a-peer": _history(
         _step("delete", OPEN, then=2),
         _step("list", ALL, OTHER, EACH_POOL, 2, then=6),
-        _step("kill", HOLDER, then=5),
+        _step("kill", KEEPER, then=5),
         _step("lose", OTHER, "blobs", then=4),
-        _step("cut_off", HOLDER, then=0.05),
+        _step("cut_off", KEEPER, then=0.05),
         pools="yyy",
         seed=194132507,
         has_two_platforms=True,
@@ -378,7 +378,7 @@ EXAMPLES = {
     "peer-is-cut-off-between-a-lost-part-and-its-grants": _history(
         _step("delete", OPEN, then=2),
         _step("list", ALL, OTHER, EACH_POOL, 2, then=6),
-        _step("kill", HOLDER, then=5),
+        _step("kill", KEEPER, then=5),
         _step("lose", OTHER, "blobs", then=3.328),
         _step("cut_off", "c", then=4),
         pools="yyy",
@@ -388,7 +388,7 @@ EXAMPLES = {
     "full-disk-ends-a-run-from-a-peer": _history(
         _step("read", "c", "alice", MODEL, then=0.5),
         _step("list", ALL, MODEL, "x", 2, then=6),
-        _step("fill", HOLDER, "full", then=3),
+        _step("fill", KEEPER, "full", then=3),
         pools="xyx",
         with_credential="a",
         seed=510197244,
@@ -437,7 +437,7 @@ EXAMPLES = {
     "entry-gets-its-digest": _history(
         _listed(OPEN), _step("delete", OPEN, then=5), PRESS, _step("pin", OPEN, then=8), _step("pin", OPEN, then=8)
     ),
-    "holder-of-an-edited-entry-is-replaced": _history(
+    "keeper-of-an-edited-entry-is-replaced": _history(
         _step("pull", "c", None, OPEN, then=2),
         _listed(OPEN, "y"),
         _step("delete", OPEN, then=4),
@@ -477,7 +477,7 @@ EXAMPLES = {
         has_small_tables=True,
     ),
     "kept-model-becomes-private": _history(_listed(MODEL), GATE),
-    "page-while-the-first-holder-is-dead": _history(
+    "page-while-the-first-keeper-is-dead": _history(
         GATE,
         _listed(MODEL, "x", None),
         _step("pull", "c", "alice", MODEL, then=6),

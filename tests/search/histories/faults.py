@@ -89,7 +89,7 @@ FAULTS = {
         3,
         {"list before delete", "list each", "list y"},
         ("keep/rules.py", "return has_successor and (is_spare or ", "return is_spare or (has_successor and "),
-        ("keep/keep_list/kept_list.py", "len(self.replicas(goal, version)", "len(self.replicas(goal)"),
+        ("keep/keep_list/kept_list.py", "len(self.keepers(goal, version)", "len(self.keepers(goal)"),
     ),
     "typo-voids-the-list": _fault(
         3,
@@ -131,8 +131,8 @@ FAULTS = {
     "any-platform-is-a-copy": _fault(
         3,
         {"two platforms", "each", "delete"},
-        ("keep/replica_versions.py", "replicas(goal, kept_copy.content)", "replicas(goal, kept_copy.version)"),
-        ("keep/replica_versions.py", "report.content == kept_copy.content", "report.version == kept_copy.version"),
+        ("keep/keeper_versions.py", "keepers(goal, kept_copy.content)", "keepers(goal, kept_copy.version)"),
+        ("keep/keeper_versions.py", "report.content == kept_copy.content", "report.version == kept_copy.version"),
     ),
     "kept-names-are-trimmed": _fault(
         4,
@@ -170,16 +170,16 @@ FAULTS = {
             "Facts(one for one in self.facts.local.report(question).facts if one.is_grant)",
         ),
     ),
-    "only-holders-name-a-tag": _fault(
+    "only-keepers-name-a-tag": _fault(
         5,
         {"pull before delete", "delete before list", "pull open/app:1", "list open/app:1"},
         ("keep/rules.py", "default=seen", "default=None"),
     ),
-    "nobody-asks-the-holders": _fault(
+    "nobody-asks-the-keepers": _fault(
         4,
         {"workers", "renew_password", "team/app:1"},
         ("swarm/client/peers.py", "[:lacking]", "[:0]"),
-        ("access/records/cluster.py", "groups = self.replication.holders(scope),", "groups = (),"),
+        ("access/records/cluster.py", "groups = self.replication.keepers(scope),", "groups = (),"),
         ("access/records/cluster.py", "for scope, facts, principal in asked:", "for scope, facts, principal in ():"),
     ),
     "token-of-one-pull-is-a-reader": _fault(
@@ -190,7 +190,7 @@ FAULTS = {
     "grant-stays-where-the-pod-ran": _fault(
         7,
         {"replace workers", "pull before replace", "make_private org/model"},
-        ("access/records/replication.py", "if as_holder or known.verdicts(", "if known.verdicts("),
+        ("access/records/replication.py", "if as_keeper or known.verdicts(", "if known.verdicts("),
     ),
     "grant-covers-one-commit": _fault(
         7,
@@ -200,7 +200,7 @@ FAULTS = {
     "refusal-stays-where-the-pod-ran": _fault(
         7, {"workers", "revoke", "org/model"}, ("access/rules/facts.py", "return is_denial and (", "return False and (")
     ),
-    "false-matches-hide-the-holders": _fault(
+    "false-matches-hide-the-keepers": _fault(
         4, {"false matches", "few asked", "workers"}, ("swarm/client/peers.py", "if member in having]", "if False]")
     ),
     "manifest-proves-its-layers": _fault(
@@ -355,13 +355,13 @@ FOUND_BY = {
     "closing-needs-a-record": "file-is-closed-on-a-full-disk",
     "manifest-needs-the-disk": "pod-starts-on-a-full-disk",
     "closed-model-is-ready": "model-is-closed-before-an-outage",
-    "only-holders-name-a-tag": "image-is-listed-after-its-deletion",
-    "nobody-asks-the-holders": "workers-know-only-the-old-password",
+    "only-keepers-name-a-tag": "image-is-listed-after-its-deletion",
+    "nobody-asks-the-keepers": "workers-know-only-the-old-password",
     "token-of-one-pull-is-a-reader": "only-a-token-has-opened-it",
     "grant-stays-where-the-pod-ran": "node-of-a-token-is-replaced",
     "grant-covers-one-commit": "gated-model-gets-a-new-commit",
     "refusal-stays-where-the-pod-ran": "node-of-a-refusal-is-replaced",
-    "false-matches-hide-the-holders": "filters-match-a-kept-model",
+    "false-matches-hide-the-keepers": "filters-match-a-kept-model",
     "manifest-proves-its-layers": "private-images-are-forged",
     "label-proves-a-download": "private-images-are-forged",
     "skipped-layer-is-not-confirmed": "two-repositories-share-a-discarded-base",

@@ -5,7 +5,7 @@ from itertools import combinations
 
 from tests.search.histories.upstream import REFUSES
 
-ALL, HOLDER, WORKERS = "all", "holder", "workers"
+ALL, KEEPER, WORKERS = "all", "keeper", "workers"
 """In place of a node: the step is taken at all nodes, at the first one that keeps something then, or in the pool y."""
 
 FORMER = "former "

@@ -5,7 +5,7 @@ from collections.abc import Callable, Iterable, Iterator
 from dataclasses import replace
 from itertools import accumulate
 
-from tests.search.histories.history import ALL, FORMER, HOLDER, WORKERS, History, Step
+from tests.search.histories.history import ALL, FORMER, KEEPER, WORKERS, History, Step
 from tests.search.histories.machine import CACHE_KIB, EACH_POOL
 from tests.search.histories.parity.steps import about_parity
 from tests.search.histories.starts import catalog
@@ -34,7 +34,7 @@ class _Choices:
         self.tag = self._mostly(*TAGS, *often)
         self.user = self._mostly("alice", "bob")
         self.client_node = self._mostly(*nodes, *nodes[2:] * 3)  # The last ones have no credential.
-        self.node = self._mostly(HOLDER, HOLDER, HOLDER, *nodes) if is_about_keeping else self.client_node
+        self.node = self._mostly(KEEPER, KEEPER, KEEPER, *nodes) if is_about_keeping else self.client_node
 
     def _mostly(self, *values: object) -> Callable[[], object]:
         favourite = self.rng.choice(values)
@@ -212,9 +212,9 @@ def _with_pods(history: History, rng: random.Random) -> Iterator[Step]:
 
 
 def _ordinary(seed: int, rng: random.Random) -> History:
-    """Holders stay in the pool x. Pods run in the pool y, whose nodes are replaced again and again."""
+    """Keepers stay in the pool x. Pods run in the pool y, whose nodes are replaced again and again."""
     one = rng.choice
-    holders, workers = one((("a", "bcd"), ("a", "bcd"), ("ab", "cde")))
+    keepers, workers = one((("a", "bcd"), ("a", "bcd"), ("ab", "cde")))
     tag, user = one((*TAGS, *PRIVATE_TAGS[:2], MODEL, MODEL, MODEL)), one(("alice", "bob"))
 
     def pull(where: str) -> Step:
@@ -232,7 +232,7 @@ def _ordinary(seed: int, rng: random.Random) -> History:
             (1, [Step("grant", (user,)), pull(worker)]),
             (1, [Step("outage", (one(OUTAGES),), 2), replaced, pull(worker), Step("outage", (None,), 5)]),
             (1, [Step("delete", (tag,), 5)]),
-            (1, [Step("kill", (one(holders),), one((0, 2))), Step("start", (ALL,), 6)]),
+            (1, [Step("kill", (one(keepers),), one((0, 2))), Step("start", (ALL,), 6)]),
             (1, [Step("relabel", (worker, "x"), 9), Step("relabel", ("a", "y"), 9), Step("replace", ("a",), 6)]),
         ]
 
@@ -247,8 +247,8 @@ def _ordinary(seed: int, rng: random.Random) -> History:
     return History(
         seed,
         one((401, 401, 404)),
-        dict.fromkeys(holders, "x") | dict.fromkeys(workers, "y"),
-        one((holders + workers, holders)),
+        dict.fromkeys(keepers, "x") | dict.fromkeys(workers, "y"),
+        one((keepers + workers, keepers)),
         tuple(steps),
         has_tokens=rng.random() < 0.3,
         asks_few=True,

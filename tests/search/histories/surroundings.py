@@ -365,10 +365,10 @@ async def erase_tables(node: Any) -> None:
 
 
 async def erase_grants(node: Any) -> None:
-    """Delete the grants from a node's disk, even those in use. A holder keeps the facts about its repositories."""
+    """Delete the grants from a node's disk, even those in use. A keeper keeps the facts about its repositories."""
     facts = node.access.authorizer.facts
     store = facts.local.store
-    for scope in [one for one in store._scopes if not facts.replication.is_holder(one)]:
+    for scope in [one for one in store._scopes if not facts.replication.is_keeper(one)]:
         store.remove(scope, [one for one in store.of(scope) if one.is_grant])
     await store._tidy()
 

@@ -129,7 +129,7 @@ class Upstream:
         closed_at: when each repository that is or was private has become so.
         outage_at: when an outage has last begun or ended.
         outage_ends: when each has ended.
-        unjudged_pages: the nodes and users that have got a page about which no holder could ask, and nothing since:
+        unjudged_pages: the nodes and users that have got a page about which no keeper could ask, and nothing since:
             the robot paused after a 429, or the page was the hub's and `is_model_held` was false.
         lost: the parts that a cleanup has deleted.
         password: the number of the robot's newest one. The one before is valid too.
@@ -274,8 +274,8 @@ class Upstream:
         if self.outage == "429" and user == ROBOT:
             self._robot_paused_until = time.monotonic() + PAUSE_SECONDS_MAX
         if self.outage == PAGE and node is not None:
-            has_no_holder = url.startswith(HUB_URL) and not self._is_model_held()
-            if has_no_holder or time.monotonic() < self._robot_paused_until:
+            has_no_keeper = url.startswith(HUB_URL) and not self._is_model_held()
+            if has_no_keeper or time.monotonic() < self._robot_paused_until:
                 self.unjudged_pages.add((node, user))
             etag = {"ETag": etag_of(PAGE_BYTES)} if not url.startswith(FILES_URL) or self._is_file_kept() else {}
             return Reply(200, {"Content-Type": "text/html", **etag}, PAGE_BYTES)

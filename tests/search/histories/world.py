@@ -17,12 +17,12 @@ from typing import Any
 from app import assembly
 from tests.search.histories.clients import Clients
 from tests.search.histories.copies import in_copy
-from tests.search.histories.history import ALL, FORMER, HOLDER, WORKERS, History, Step
+from tests.search.histories.history import ALL, FORMER, KEEPER, WORKERS, History, Step
 from tests.search.histories.loop import Loop
 from tests.search.histories.machine import CACHE_KIB, SHORT_LIFETIMES, TTL_SECONDS, Machine, Options
 from tests.search.histories.rules.downloads import Downloads
-from tests.search.histories.rules.holders import Holders
 from tests.search.histories.rules.images import Images
+from tests.search.histories.rules.keepers import Keepers
 from tests.search.histories.rules.kept import Kept
 from tests.search.histories.rules.limits import Limit
 from tests.search.histories.rules.progress import Progress
@@ -56,7 +56,7 @@ from tests.search.histories.versions import (
 START_SECONDS = 4.0
 SETTLE_SECONDS_MAX = 60
 FAILING_SECONDS = 12.0
-"""Until a holder has noticed a new version, and has given up its download."""
+"""Until a keeper has noticed a new version, and has given up its download."""
 
 SUSPENDED_SECONDS = 86_400.0
 
@@ -101,7 +101,7 @@ class World:
         self.unsettled_at = time.monotonic()
         self.images = Images(self)
         self.downloads = Downloads(self)
-        self.holders = Holders(self)
+        self.keepers = Keepers(self)
         self.kept = Kept(self)
         self.ready = Ready(self)
         self._clients = Clients(self)
@@ -146,11 +146,11 @@ class World:
     async def _take(self, step: Step) -> None:
         take = getattr(self if hasattr(self, step.kind) else self._clients, step.kind)
         names = [*self.machines]
-        if step.arguments[:1] == (HOLDER,):
+        if step.arguments[:1] == (KEEPER,):
             names = [max(names, key=lambda name: bool(self.machines[name].kept_versions()))]
         if step.arguments[:1] == (WORKERS,):
             names = [name for name in names if self.machines[name].pool == "y"]
-        if step.arguments[:1] in ((ALL,), (HOLDER,), (WORKERS,)):
+        if step.arguments[:1] in ((ALL,), (KEEPER,), (WORKERS,)):
             for name in names:
                 await take(name, *step.arguments[1:])
         else:
@@ -167,7 +167,7 @@ class World:
     def _check_rules(self) -> None:
         self.kept.check()
         self.ready.check()
-        self.holders.check()
+        self.keepers.check()
 
     def _is_model_held(self) -> bool:
         return any(machine.process for machine in self.kept.copies(MODEL))
@@ -232,15 +232,15 @@ class World:
         """Cut upstream off, and get all that is ready as a pod would: by the name in the list, with every part.
 
         Returns for each promise whether it was kept. `erases`: whether all nodes first lose all that they may evict.
-        Otherwise, versions are left out that a holder has ceased to call ready meanwhile, or of which it lacks bytes.
+        Otherwise, versions are left out that a keeper has ceased to call ready meanwhile, or of which it lacks bytes.
         """
         await asyncio.gather(*self._clients.tasks)
         places = await self.ready.places()
         promises = [promise for place in places for promise in self.ready.promises(*place)]
-        refused = [(machine, user, one.tag) for machine, one in places for user in self.holders.refused(machine, one)]
+        refused = [(machine, user, one.tag) for machine, one in places for user in self.keepers.refused(machine, one)]
         if not (promises or refused):
             return {}
-        copies = [(holder, version) for _, version in places for holder in self.kept.holders(version)]
+        copies = [(keeper, version) for _, version in places for keeper in self.kept.keepers(version)]
         before = self.upstream.outage
         await self.outage(outage or self._history.tried_in[0])
         await asyncio.sleep(TTL_SECONDS + 0.5)  # Until nodes have forgotten upstream's last answers.
@@ -250,7 +250,7 @@ class World:
         with false_matches() if self._history.has_false_matches else nullcontext():
             results = await asyncio.gather(*tries)
         await self.outage(before)
-        lapsed = {version for holder, version in copies if version not in holder.ready() or not holder.has(version)}
+        lapsed = {version for keeper, version in copies if version not in keeper.ready() or not keeper.has(version)}
         tried = zip(promises, results, strict=False)
         return {str(one): is_kept for one, is_kept in tried if erases or one.version not in lapsed}
 
@@ -404,7 +404,7 @@ class World:
         machine.wipe()
         self.images.forget(name)
         self.downloads.forget(name)
-        self.holders.forget(machine)
+        self.keepers.forget(machine)
         self.ready.forget(machine)
         await self.start(name)
 
@@ -435,7 +435,7 @@ class World:
     def _lose_records(self, machine: Machine) -> None:
         machine.lose_records()
         self.images.lose_grants(machine.name)
-        self.holders.forget(machine)
+        self.keepers.forget(machine)
 
     async def damage(self, name: str, what: str, tag: str) -> None:
         """As a power loss does. Only the bytes of content also rot while the node runs."""

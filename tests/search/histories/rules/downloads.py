@@ -34,7 +34,7 @@ class Downloads:
         # In an outage, a node may repeat the challenge that another node has got.
         if reply.status == 401 and visit.is_undisturbed and not self._upstream.is_down:
             self._refused_at.setdefault((visit.machine, visit.user, tag), time.monotonic())
-            self._world.holders.note_refusal(visit, visit.user, repository_of(tag))
+            self._world.keepers.note_refusal(visit, visit.user, repository_of(tag))
         if reply.status != 200:
             return
         got, commit = f"{visit} has got {path} of {tag}", reply.headers.get("X-Repo-Commit")
@@ -47,8 +47,8 @@ class Downloads:
         limit = first_of({Limit.PUBLIC_UNTIL_REFUSED: was_public and visit.user is not None})
         if was_refused and self.is_refused(visit, tag):
             self._world.excuse(Violation(2, f"{got} after that node's refusal"), limit)
-        elif self._world.holders.must_refuse(visit, visit.user, sent[-1]):
-            self._world.excuse(Violation(7, f"{got}, although a holder must know of the refusal"), limit)
+        elif self._world.keepers.must_refuse(visit, visit.user, sent[-1]):
+            self._world.excuse(Violation(7, f"{got}, although a keeper must know of the refusal"), limit)
 
     def worth_repeating(self) -> list[tuple[Machine, str | None, str]]:
         """The last clients that were refused."""

@@ -8,7 +8,7 @@ from itertools import zip_longest
 from typing import Any
 
 from tests.search.histories.machine import TTL_SECONDS, Machine
-from tests.search.histories.rules.holders import REACH_SECONDS
+from tests.search.histories.rules.keepers import REACH_SECONDS
 from tests.search.histories.rules.limits import Limit, first_of
 from tests.search.histories.rules.violations import Violation, Visit
 from tests.search.histories.upstream import PAGE, ROBOT, Answered, Reply, is_lasting
@@ -24,7 +24,7 @@ class Request:
     Attributes:
         answers: how many upstream had given.
         refused: the users that the node had seen refused.
-        has_holder: whether a holder could tell a 404 from a deletion.
+        has_keeper: whether a keeper could tell a 404 from a deletion.
     """
 
     visit: Visit
@@ -33,7 +33,7 @@ class Request:
     reference: str
     answers: int
     refused: set[str]
-    has_holder: bool
+    has_keeper: bool
 
 
 @dataclass
@@ -86,8 +86,8 @@ class Images:
         _, _, team, name, _, reference = path.split("/")
         repository, node = f"{team}/{name}", visit.machine.name
         refused = {one for one in (user, ROBOT) if self._is_refused(node, one, repository, reference)}
-        has_holder = bool(user) and self._can_tell_deletion(f"{repository}:{reference}")
-        return Request(visit, user, repository, reference, len(self._upstream.answers), refused, has_holder)
+        has_keeper = bool(user) and self._can_tell_deletion(f"{repository}:{reference}")
+        return Request(visit, user, repository, reference, len(self._upstream.answers), refused, has_keeper)
 
     def check(self, request: Request, reply: Reply) -> None:
         """Judge a node's response, and learn from it."""
@@ -97,7 +97,7 @@ class Images:
         answers = [one for one in self._upstream.answers[request.answers :] if (one.node, one.user) == (node, user)]
         if repository in self._upstream.once_private:
             self._visits[machine, request.visit.user, image] = None
-        if self._upstream.outage == PAGE and not self._world.kept.holders(image):
+        if self._upstream.outage == PAGE and not self._world.kept.keepers(image):
             self._got_page |= {(user, repository), (ROBOT, repository)}
         if reply.status == 200:
             if reply.body != image.parts[digest]:
@@ -143,8 +143,8 @@ class Images:
             raise Violation(1, f"{got} without ever being accepted")
         if all(self._is_still_refused(request, one, digest) for one in users):
             excuse(Violation(2, f"{got} after that node's refusal"), self._limit_of_refusal(request, users, digest))
-        elif all(self._world.holders.must_refuse(visit, one, image) for one in users):
-            raise Violation(7, f"{got}, although a holder must know of the refusal")
+        elif all(self._world.keepers.must_refuse(visit, one, image) for one in users):
+            raise Violation(7, f"{got}, although a keeper must know of the refusal")
         elif is_refused_now and visit.is_undisturbed:
             if all(self._must_know_denial(one, request.repository) for one in users):
                 raise Violation(11, f"{got}, although the registry's newest verdict is a denial")
@@ -153,7 +153,7 @@ class Images:
     def _must_know_denial(self, user: str | None, repository: str) -> bool:
         """Whether the newest verdict is a 401 that has had the time to spread, in a cluster without trouble."""
         newest = [one for one in self._upstream.answers_to(user, repository) if not one.is_download][-1:]
-        calm_since = max(self._world.unsettled_at, self._world.holders.troubled_at) + REACH_SECONDS
+        calm_since = max(self._world.unsettled_at, self._world.keepers.troubled_at) + REACH_SECONDS
         is_due = any(one.status == 401 and calm_since < one.at < time.monotonic() - REACH_SECONDS for one in newest)
         return is_due and not any(one.has_lost_records for one in self._world.machines.values())
 
@@ -194,13 +194,13 @@ class Images:
                 self._recorded.setdefault((machine.name, request.user), set()).add(digest)
 
     def _note_refusal(self, request: Request, answer: Answered, image: Version, digest: str) -> None:
-        """A 404 counts for all only if a holder can tell it from a deletion, and else for what was granted before."""
+        """A 404 counts for all only if a keeper can tell it from a deletion, and else for what was granted before."""
         key = answer.node, answer.user, request.repository
         was_granted = digest in self._recorded.get((answer.node, answer.user), set())
         is_known = len(self._upstream.pushed[image.tag]) == 1 or request.reference == digest
-        if answer.status == 401 or (request.has_holder and request.visit.is_undisturbed and is_known and was_granted):
+        if answer.status == 401 or (request.has_keeper and request.visit.is_undisturbed and is_known and was_granted):
             self._refusals[key] = _Refusal(request.answers)
-            self._world.holders.note_refusal(request.visit, answer.user, request.repository)
+            self._world.keepers.note_refusal(request.visit, answer.user, request.repository)
         elif was_granted and request.reference == digest and not self._is_refused(*key, None):
             self._refusals[key] = _Refusal(request.answers, only=digest)
 
@@ -232,12 +232,12 @@ class Images:
         answers = upstream.answers_to(user, image.repository, since=machine.answers_before)
         was_missing = any((one.node, one.status) == (machine.name, 404) and one.reference in names for one in answers)
         is_paged = self.got_page(user, image.repository) or (
-            upstream.outage == PAGE and not self._world.kept.holders(image)
+            upstream.outage == PAGE and not self._world.kept.keepers(image)
         )
         return first_of(
             {
                 Limit.REFUSED: self.has_failed_login(machine, user, image.repository),
-                Limit.REFUSED_ELSEWHERE: self.is_refused_at_holders(user, image.repository),
+                Limit.REFUSED_ELSEWHERE: self.is_refused_at_keepers(user, image.repository),
                 Limit.REFUSED_PART: is_paged or (was_missing and upstream.is_down),
                 Limit.LOST_RECORD: not self.has_recorded(visit, image),
                 Limit.EVICTED: machine.disk != "roomy" or machine.is_cramped,
@@ -257,7 +257,7 @@ class Images:
         counted = (one for one in own if one.status != 200 or (one.is_by_digest and not one.is_download))
         return [one.status for one in counted if one.status in (401, *until)][-1:] == [401]
 
-    def is_refused_at_holders(self, user: str | None, repository: str) -> bool:
+    def is_refused_at_keepers(self, user: str | None, repository: str) -> bool:
         """Whether upstream's newest answer about a kept repository was a 401, at whichever node."""
         return self._world.kept.was_listed(repository) and self.has_failed_login(None, user, repository)
 
@@ -277,12 +277,12 @@ class Images:
     # Deletions
 
     def _has_witness(self, image: Version) -> bool:
-        """Whether a holder can tell a node what the registry has."""
+        """Whether a keeper can tell a node what the registry has."""
         world, upstream = self._world, self._upstream
         if not (world.is_settled and world.kept.agreed(image.tag) and time.monotonic() > upstream.outage_at + 30):
             return False
-        holders = [one for one in world.kept.copies(image.tag) if one.process is not None]
-        return bool(holders) and all(one.has_had_access(image) and image in one.ready() for one in holders)
+        keepers = [one for one in world.kept.copies(image.tag) if one.process is not None]
+        return bool(keepers) and all(one.has_had_access(image) and image in one.ready() for one in keepers)
 
     def _can_tell_deletion(self, tag: str) -> bool:
         versions = self._upstream.pushed.get(tag, ())
@@ -290,6 +290,6 @@ class Images:
 
     def _is_served_after_deletion(self, machine: Machine, image: Version) -> bool:
         is_deleted = not self._upstream.has(image) and self._upstream.outage is None
-        holders = self._world.kept.copies(image.tag)
-        is_kept_for_platform = any(one.parts_of(image) == machine.parts_of(image) for one in holders)
+        keepers = self._world.kept.copies(image.tag)
+        is_kept_for_platform = any(one.parts_of(image) == machine.parts_of(image) for one in keepers)
         return is_deleted and is_kept_for_platform and self._has_witness(image)

@@ -77,7 +77,7 @@ class Kept:
         versions = {one.id: one for one in self._upstream.pushed[tag]}
         return {one: versions[digest] for one in self._machines for digest in one.kept_versions() & versions.keys()}
 
-    def holders(self, version: Version) -> list[Machine]:
+    def keepers(self, version: Version) -> list[Machine]:
         """The nodes that call a version ready."""
         return [one for one in self._machines if version in one.ready()]
 
@@ -139,7 +139,7 @@ class Kept:
                 self._world.excuse(Violation(3, message), self._limit_of_loss(tag))
             if newest is not None:
                 self._newest[tag, architecture] = newest
-        for one in self._machines:  # Nodes may rely on a damaged copy until its holder notices.
+        for one in self._machines:  # Nodes may rely on a damaged copy until its keeper notices.
             if one in whole or one not in recorded:
                 self._destroyed.pop((one, tag), None)
 

@@ -35,14 +35,14 @@ class Limit(Enum):
     LOST_RECORD = ACCESS, "Access that is not known to be authorized is denied, even if its record was merely lost."
     EVICTED = ACCESS, "assumes that some node still has the content"
     NEVER_SEEN = RULES, "A private image can be pulled only with a credential that nodes saw accepted for it before."
-    NOT_KNOWN_AS_PUBLIC = RULES, "Nodes know that it was public, or the holders have a credential for its registry."
+    NOT_KNOWN_AS_PUBLIC = RULES, "Nodes know that it was public, or the keepers have a credential for its registry."
     DELETED_FILE = RULES, "Returns 404 for a model or URL | Keep their copies. | Are denied."
     ONLY_RATE_LIMITED = OUTAGES, "This rule does not apply while the registry is only rate-limiting."
     HANGS_FOR_EACH_LAYER = OUTAGES, "If the registry hangs, each layer must first time out there"
     BLOCKED_LOGIN = ACCESS, "The token server | The login was anonymous, the response is an HTML page"
     HIDDEN_FROM_NODE = ACCESS, "Pulls by tag then fail with that 404 until the token expires"
     WITNESSES_REPLACED = OUTAGES, "the credential must have pulled it on a node that is still in the cluster"
-    NEXT_CHECK = RULES, "Holders check upstream every minute"
+    NEXT_CHECK = RULES, "Keepers check upstream every minute"
 
     # A client has got another image, or none
 

@@ -118,7 +118,7 @@ class Parity:
         return any(pull.wanted.tag == one.tag or pull.wanted.reference == one.id for one in versions)
 
     def _limit_of_hidden(self, visit: Visit, pull: Pull, got: Version | None) -> Limit | None:
-        """Holders that get a 404 themselves cannot tell a denial from a deletion."""
+        """Keepers that get a 404 themselves cannot tell a denial from a deletion."""
         if got is None or got.tag not in visit.machine.listed or self._upstream.refusal != 404:
             return None
         logins = (ROBOT if one.has_credential else None for one in self._world.machines.values())

@@ -46,7 +46,7 @@ class Progress:
             rule = 4 if upstream else 3 if self._kept.newest(tag) else 5
             violation = Violation(rule, f"{wanted or tag} does not become ready: {self._states()}")
         elif upstream and any(one["state"] == "ready" for one in goal["remarks"]):
-            violation = Violation(4, f"the holders of {wanted} do not find upstream again: {self._states()}")
+            violation = Violation(4, f"the keepers of {wanted} do not find upstream again: {self._states()}")
         else:
             return None
         return violation, self._limit_of_fetch(tag) if upstream else self._limit_of_rescue(tag, wanted, named)
@@ -66,10 +66,10 @@ class Progress:
         newer = [one for one in (named, *self._kept.copies(tag).values()) if one and one.number > image.number]
         given = [one for one in self._upstream.answers if one.status == 200 and one.repository == image.repository]
         recorded = [one for one in given if self._world.machines[one.node].has_recorded(one.number)]
-        holders = [one for one in self._machines if self._world.ready.was_ready(one, image)]
+        keepers = [one for one in self._machines if self._world.ready.was_ready(one, image)]
         is_on_record = self._shows_readers(recorded, image) and self._covers_layers(recorded, image)
-        is_in_holding = any(self._kept.copies(tag).get(one) == image for one in holders)
-        has_record = is_in_holding or is_on_record or any(not one.has_lost_records for one in holders)
+        is_in_holding = any(self._kept.copies(tag).get(one) == image for one in keepers)
+        has_record = is_in_holding or is_on_record or any(not one.has_lost_records for one in keepers)
         is_public = image.repository not in self._upstream.once_private
         able = [one for one in self._machines if one.has_had_access(image)]
         return first_of(

@@ -68,7 +68,7 @@ class Ready:
         self._named: set[tuple[Machine, Version, str | None]] = set()
         """With the digest in the entry, because an edit of that makes it another entry."""
         self._has_nodes_grant: dict[tuple[Machine, Version], bool] = {}
-        """Whether a holder was accepted with the credential of the nodes, or could learn from one that was."""
+        """Whether a keeper was accepted with the credential of the nodes, or could learn from one that was."""
         self._late_denial_at: float | None = None
 
     def note_late_denial(self) -> None:
@@ -153,7 +153,7 @@ class Ready:
         return found
 
     def _platforms(self, tag: str, ready: list[tuple[Machine, Version]]) -> list[str]:
-        """Those for which an entry keeps copies. Each holder keeps only its own."""
+        """Those for which an entry keeps copies. Each keeper keeps only its own."""
         if self._kept.agreed(tag)[0] == EACH_POOL:
             return sorted({one.architecture for one in self._machines})
         return sorted({machine.architecture for machine, version in ready if version.tag == tag})
@@ -174,10 +174,10 @@ class Ready:
             return self._for_all(Promise(4, machine, (None,), version, limit or self._limit_of_node(machine, version)))
         promises = [
             Promise(7, machine, (user,), version, limit or self._limit_of_user(machine, user, version))
-            for user in self._world.holders.accepted(machine, version)
+            for user in self._world.keepers.accepted(machine, version)
             if not is_image(version.tag) or is_lasting(user)
         ]
-        from_pods = self._world.holders.accepted(machine, version, only_pods=True)
+        from_pods = self._world.keepers.accepted(machine, version, only_pods=True)
         promises += [replace(one, is_at_pod_listener=True) for one in promises if one.users[0] in from_pods]
         if not promises and not self._needs_provider(machine, version):
             users = self._ever_accepted(version)
@@ -224,9 +224,9 @@ class Ready:
 
     def _reports(self, machine: Machine, version: Version) -> list[Any]:
         """Those on which the clients of a node rely."""
-        holders = [machine] if version in machine.ready() else self._machines
+        keepers = [machine] if version in machine.ready() else self._machines
         return [
-            one for holder in holders for one in holder.reports() if (one.state, one.version) == ("ready", version.id)
+            one for keeper in keepers for one in keeper.reports() if (one.state, one.version) == ("ready", version.id)
         ]
 
     def is_only_whole_one(self, version: Version) -> bool:
@@ -258,18 +258,18 @@ class Ready:
         return [user for user in users if is_lasting(user) or not self._upstream.has_tokens]
 
     def _is_said_to_be_for_all(self, machine: Machine, version: Version) -> bool:
-        """Whether the holders say that each client of a node gets a version."""
-        holders = [machine] if version in machine.ready() else self._kept.holders(version)
+        """Whether the keepers say that each client of a node gets a version."""
+        keepers = [machine] if version in machine.ready() else self._kept.keepers(version)
         wide = {"everybody", "nodes"} if machine.has_credential else {"everybody"}
-        return {one.ready()[version] for one in holders} <= wide
+        return {one.ready()[version] for one in keepers} <= wide
 
     def _must_be_for_all(self, machine: Machine, version: Version) -> bool:
-        """Whether a node's credential has opened a private image to its clients, whatever the holders say."""
+        """Whether a node's credential has opened a private image to its clients, whatever the keepers say."""
         if not is_image(version.tag):
             return False
-        is_holder = version in machine.ready()
+        is_keeper = version in machine.ready()
         vouching = [one for one in self._with_nodes_grant(machine, version) if version in one.ready()]
-        return machine.has_had_access(version) and bool(machine in vouching if is_holder else vouching)
+        return machine.has_had_access(version) and bool(machine in vouching if is_keeper else vouching)
 
     # Limits
 
@@ -298,14 +298,14 @@ class Ready:
                 time.monotonic() > upstream.outage_at + 2 * INTERVAL_SECONDS
             )
             return None if has_checked else Limit.NEXT_CHECK
-        refusals = {(holder.name, ROBOT, 401) for holder in self._kept.copies(version.tag)}
+        refusals = {(keeper.name, ROBOT, 401) for keeper in self._kept.copies(version.tag)}
         is_in_flight = any((one.node, one.user, one.status) in refusals for one in self._kept.in_flight(repository))
         ends = (200, 404) if version in machine.ready() else (200,)
         return first_of(
             {
                 Limit.REFUSED: images.has_failed_login(machine, ROBOT, repository, until=ends),
                 Limit.NEXT_CHECK: is_in_flight,
-                Limit.REFUSED_ELSEWHERE: images.is_refused_at_holders(ROBOT, repository),
+                Limit.REFUSED_ELSEWHERE: images.is_refused_at_keepers(ROBOT, repository),
                 Limit.REFUSED_PART: images.got_page(ROBOT, repository),
             }
         )

@@ -7,7 +7,7 @@
 4. Ready means that a pull works without upstream.
 5. The order of listing and deletion does not matter.
 6. A version that an edit has replaced is given up when its replacement is ready.
-7. The holders of an entry hold its access too.
+7. The keepers of an entry hold its access too.
 8. Ready content needs no table that forgets.
 9. An image starts in an outage as the table of docs/outages.md says, whether it is kept or not.
 10. While the registry is up, a pull ends as it would without peerd.

@@ -1,4 +1,4 @@
-"""Rule 7: what the holders of an entry must know about access to it, wherever upstream has said that."""
+"""Rule 7: what the keepers of an entry must know about access to it, wherever upstream has said that."""
 
 import time
 from collections.abc import Iterable
@@ -11,7 +11,7 @@ from tests.search.histories.upstream import ROBOT
 from tests.search.histories.versions import Version, is_image, repository_of
 
 REACH_SECONDS = INTERVAL_SECONDS + 2
-"""Until an answer has reached all holders, if nodes can talk and write: `--keep-interval`, and the time for gossip."""
+"""Until an answer has reached all keepers, if nodes can talk and write: `--keep-interval`, and the time for gossip."""
 
 
 @dataclass
@@ -22,7 +22,7 @@ class _Said:
         witness: the process of that node, while it has its records.
         answers: how many upstream had given then.
         given_to_pod: the parts of an image, if the user has got them at the pod listener.
-        holders: the machines that must know it.
+        keepers: the machines that must know it.
     """
 
     user: str
@@ -32,10 +32,10 @@ class _Said:
     answers: int
     at: float
     given_to_pod: frozenset[str]
-    holders: set[Machine] = field(default_factory=set)
+    keepers: set[Machine] = field(default_factory=set)
 
 
-class Holders:
+class Keepers:
     def __init__(self, world: Any) -> None:
         self._world, self._upstream, self._machines = world, world.upstream, world.machines.values()
         self._said: list[_Said] = []
@@ -70,12 +70,12 @@ class Holders:
     def forget(self, machine: Machine) -> None:
         """A step has taken records from a machine."""
         for said in self._said:
-            said.holders.discard(machine)
+            said.keepers.discard(machine)
             if said.witness is not None and said.witness.machine is machine:
                 said.witness = None
 
     def check(self) -> None:
-        """Let all that is old enough reach the holders. It is called before and after each step."""
+        """Let all that is old enough reach the keepers. It is called before and after each step."""
         now = time.monotonic()
         if any(one.is_cut_off or one.disk == "full" or one.is_list_empty for one in self._machines):
             self.troubled_at = now
@@ -86,14 +86,14 @@ class Holders:
             for said in self._said:
                 is_due = now - max(calm_since, ready_since, said.at) >= REACH_SECONDS
                 if is_due and self._is_about(said, tag) and self._can_be_learned(said):
-                    said.holders.add(machine)
+                    said.keepers.add(machine)
 
     def _is_about(self, said: _Said, tag: str) -> bool:
         return repository_of(tag) == said.repository and bool(self._world.kept.agreed(tag))
 
     def _can_be_learned(self, said: _Said) -> bool:
         has_witness = said.witness is not None and said.witness.machine.process is said.witness
-        return has_witness or any(one.process for one in said.holders)
+        return has_witness or any(one.process for one in said.keepers)
 
     def accepted(self, machine: Machine, version: Version, *, only_pods: bool = False) -> list[str]:
         """The users that must get a ready version at a node in an outage."""
@@ -113,9 +113,9 @@ class Holders:
         return list(dict.fromkeys(one.user for one in said if self._holds(one, machine, version)))
 
     def _holds(self, said: _Said, machine: Machine, version: Version) -> bool:
-        """Whether upstream has not said the opposite since, and a node can ask a holder that knows it."""
+        """Whether upstream has not said the opposite since, and a node can ask a keeper that knows it."""
         later = self._upstream.answers_to(said.user, said.repository, since=said.answers)
         if any(one.is_allowed != said.is_grant for one in later):
             return False
         can_ask = self._world.is_settled and self._world.kept.agreed(version.tag)
-        return any(version in one.ready() for one in said.holders if can_ask or one is machine)
+        return any(version in one.ready() for one in said.keepers if can_ask or one is machine)

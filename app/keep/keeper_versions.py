@@ -1,4 +1,4 @@
-"""Asks replicas, the nodes with a kept copy, which version they have and whether upstream still has it.
+"""Asks keepers, the nodes with a kept copy, which version they have and whether upstream still has it.
 
 This module also checks upstream when another node requests such a check. `app.access` gets the results through
 `repositories`, so that pulls work after upstream has deleted an image.
@@ -13,7 +13,7 @@ from dataclasses import replace
 
 from cachetools import TTLCache
 
-from app.access.records.replication import REPLICAS_ASKED_MAX
+from app.access.records.replication import KEEPERS_ASKED_MAX
 from app.access.repositories import scope_of
 from app.content.digest import Digest
 from app.content.key import ContentKey
@@ -36,10 +36,10 @@ from app.upstream import UpstreamSource
 log = logging.getLogger(__name__)
 
 ASK_SECONDS = 1.0
-"""How long to wait for the response of one replica."""
+"""How long to wait for the response of one keeper."""
 
 ASK_AND_CHECK_SECONDS = 2.0
-"""How long to wait for the response of a replica that must ask upstream first."""
+"""How long to wait for the response of a keeper that must ask upstream first."""
 
 CHECK_SECONDS = 1.5
 """The timeout for a request to upstream that this node sends for another node.
@@ -54,8 +54,8 @@ After that time, the same information is available from the other node's adverti
 """
 
 
-class ReplicaVersions:
-    """Finds out which versions of a goal the replicas have. It knows only the entries of this node's own list."""
+class KeeperVersions:
+    """Finds out which versions of a goal the keepers have. It knows only the entries of this node's own list."""
 
     def __init__(self, kept: KeptList, others: OtherNodes, upstream: UpstreamSource, manifests: Manifests) -> None:
         self.list = kept
@@ -73,13 +73,13 @@ class ReplicaVersions:
         )
 
     def is_deleted_somewhere(self, image: ImageReference, kept_copy: KeptCopy) -> bool:
-        """Return whether any replica has found that upstream has deleted the version of this kept copy."""
+        """Return whether any keeper has found that upstream has deleted the version of this kept copy."""
         return self.is_deleted(ContentKey(kept_copy.version), scope_of(image.location))
 
-    async def of_replicas(self, goal: Goal) -> list[SeenVersion]:
+    async def of_keepers(self, goal: Goal) -> list[SeenVersion]:
         """Return the versions in which this node and other nodes keep an image.
 
-        At most REPLICAS_ASKED_MAX other nodes are asked. Nodes of another platform lack the layers that this node
+        At most KEEPERS_ASKED_MAX other nodes are asked. Nodes of another platform lack the layers that this node
         needs, so they are asked only if no node of this platform has a copy.
 
         An incomplete copy on this node counts only if no complete copy is found.
@@ -88,13 +88,13 @@ class ReplicaVersions:
         whole = self.list.kept_copies.whole(goal.id)
         kept_copy = self.list.kept_copies.get(goal.id)
         found = [SeenVersion(whole.version, whole.seen_at, whole.was_named)] if whole else []
-        others = self.list.replicas(goal) - {advertisements.me}
+        others = self.list.keepers(goal) - {advertisements.me}
         left = others & self._of_this_platform()
         if not (found or left):
             left = others
-        for _ in range(REPLICAS_ASKED_MAX):
+        for _ in range(KEEPERS_ASKED_MAX):
             for one in found:  # Only nodes that advertise a version which is not known yet are worth asking.
-                left -= self.list.replicas(goal, one.version)
+                left -= self.list.keepers(goal, one.version)
             if not left:
                 break
             left -= {name := ranked(goal.id, left)[0]}
@@ -105,7 +105,7 @@ class ReplicaVersions:
 
     async def was_named(self, goal: Goal) -> bool:
         """Return whether upstream has confirmed the digest of a listed image to any of the nodes that keep it."""
-        return any(one.was_named for one in await self.of_replicas(goal))
+        return any(one.was_named for one in await self.of_keepers(goal))
 
     def _of_this_platform(self) -> frozenset[str]:
         """Return the nodes that advertise the same platform as this node."""
@@ -127,9 +127,9 @@ class ReplicaVersions:
         return goal.id not in self._leaving and bool(self.list.entries_of(goal.id))
 
     async def has_successor(self, goal: Goal, kept_copy: KeptCopy) -> bool:
-        """Ask other replicas, and return whether one confirms that it has the same content and is not giving it up."""
-        others = self.list.replicas(goal, kept_copy.content) - {self.list.advertisements.me}
-        for name in ranked(goal.id, others)[:REPLICAS_ASKED_MAX]:
+        """Ask other keepers, and return whether one confirms that it has the same content and is not giving it up."""
+        others = self.list.keepers(goal, kept_copy.content) - {self.list.advertisements.me}
+        for name in ranked(goal.id, others)[:KEEPERS_ASKED_MAX]:
             reports = (await self._ask(name, GoalQuestion(goal=goal.id))).goals
             if any(_can_replace(one, kept_copy) for one in reports):
                 return True
@@ -145,8 +145,8 @@ class ReplicaVersions:
         """
         me = self.list.advertisements.me
         scope = scope_of(location)
-        for name, request in sorted(self._requests_to_replicas(location), key=lambda one: one[0] != me)[
-            :REPLICAS_ASKED_MAX
+        for name, request in sorted(self._requests_to_keepers(location), key=lambda one: one[0] != me)[
+            :KEEPERS_ASKED_MAX
         ]:
             question = replace(request, is_public=is_public)
             response = await (self.check(question) if name == me else self._ask(name, question))
@@ -157,8 +157,8 @@ class ReplicaVersions:
                 return response.is_at_upstream
         return False
 
-    def _requests_to_replicas(self, location: BlobInRegistry | ManifestInRegistry) -> list[tuple[str, GoalQuestion]]:
-        """Return the replicas to ask whether upstream has a manifest or blob, each with the request to send.
+    def _requests_to_keepers(self, location: BlobInRegistry | ManifestInRegistry) -> list[tuple[str, GoalQuestion]]:
+        """Return the keepers to ask whether upstream has a manifest or blob, each with the request to send.
 
         If `location` is the top-level manifest of a kept image, return the nodes that keep this image. Otherwise it is
         unknown which image contains the digest, so return all nodes that keep some image of the repository.
@@ -168,13 +168,13 @@ class ReplicaVersions:
         of_version = [
             (name, GoalQuestion(goal=goal.id, checks=True))
             for goal in goals
-            for name in ranked(goal.id, self.list.replicas(goal, version))
+            for name in ranked(goal.id, self.list.keepers(goal, version))
         ]
-        goal_of_replica = {name: goal for goal in goals for name in self.list.replicas(goal)}
+        goal_of_keeper = {name: goal for goal in goals for name in self.list.keepers(goal)}
         same_platform = self._of_this_platform()
         return of_version or [
-            (name, GoalQuestion(goal=goal_of_replica[name].id, checks=True, part=digest_of(location)))
-            for name in sorted(goal_of_replica, key=lambda one: one not in same_platform)
+            (name, GoalQuestion(goal=goal_of_keeper[name].id, checks=True, part=digest_of(location)))
+            for name in sorted(goal_of_keeper, key=lambda one: one not in same_platform)
         ]
 
     async def check_parts(self, image: ImageReference, version: str, *, only: str | None = None) -> None:
