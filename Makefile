@@ -48,7 +48,7 @@ demo: on-linux $(VENV)/.installed-run  ## Run three nodes on this machine, and s
 
 on-linux:
 	@test "$$(uname -s)" = Linux || { \
-		echo "The demo needs Linux, and this is $$(uname -s). Use docker-compose instead: docs/first-steps.md#docker-compose" >&2; \
+		echo "The demo needs Linux, and this is $$(uname -s). Use docker-compose instead: docs/try-locally.md#docker-compose" >&2; \
 		exit 1; }
 
 test:  ## Run lint, the unit tests, the short searches and the smoke tests; do this before each push

@@ -1,4 +1,4 @@
-# Values for a cluster that adds and removes nodes. Copy this file and edit it: docs/production.md says what each part costs.
+# Values for a cluster that adds and removes nodes. Copy this file and edit it: docs/install.md says what each part costs.
 
 peerd:
   # Images of other registries bypass peerd. This list replaces the chart's, so it repeats that one.

@@ -1,5 +1,5 @@
 # Values that Azure/peerd's chart also has are named as there.
-# A list that you set replaces the default. docs/kubernetes.md#change-values says how to apply values.
+# A list that you set replaces the default. docs/change-values.md says how to apply values.
 # `peerd serve --help` and docs/configuration.md describe the options named here; an empty value means the option's own default.
 
 nameOverride: ""
@@ -61,7 +61,7 @@ peerd:
   prepare: null
 
   # Keeps other pods off a new node until peerd serves there. Your node pools must set the taint:
-  # see docs/production.md#set-the-startup-taint.
+  # see docs/install.md#set-the-startup-taint.
   startupTaint:
     # --startup-taint, e.g. startup-taint.cluster-autoscaler.kubernetes.io/peerd. Empty: none, and peerd may not change Nodes.
     key: ""
@@ -285,10 +285,10 @@ peerd:
       enabled: false
       labels: {}
       interval: 15s
-    # The alerts of docs/operations.md, for the Prometheus operator.
+    # The alerts of docs/alerts.md, for the Prometheus operator.
     prometheusRule:
       enabled: false
-      # The URL at which you publish docs/operations.md. Each alert's runbook_url then links to its section there.
+      # The URL at which you publish docs/alerts.md. Each alert's runbook_url then links to its section there.
       runbookUrl: ""
       labels: {}
     # A ConfigMap for Grafana's sidecar.

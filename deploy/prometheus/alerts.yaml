@@ -1,4 +1,4 @@
-# Recording rules and alerts for Prometheus. docs/operations.md explains each alert and what to do. `severity` is `critical`: page
+# Recording rules and alerts for Prometheus. docs/alerts.md explains each alert and what to do. `severity` is `critical`: page
 # someone, or `warning`: look at it during working hours.
 #
 # A Prometheus job belongs to peerd if its name contains `peerd`; the nodes of one job are one cluster. Scrape at least once a minute.
@@ -43,7 +43,7 @@ groups:
         annotations:
           summary: peerd does not respond on any node
           description: Prometheus cannot scrape any peerd pod. All pulls go to the registries.
-          runbook_url: docs/operations.md#peerdabsent
+          runbook_url: docs/alerts.md#peerdabsent
 
       # From kube-state-metrics, because peerd may not run anywhere. The chart puts in peerd.startupTaint.key.
       - alert: PeerdTaintBlocksPods
@@ -53,7 +53,7 @@ groups:
         annotations:
           summary: "No pod can start on {{ $labels.node }}"
           description: The node has had peerd's startup taint for three minutes, so peerd is not starting there.
-          runbook_url: docs/operations.md#peerdtaintblockspods
+          runbook_url: docs/alerts.md#peerdtaintblockspods
 
       - alert: PeerdNodeDown
         expr: up{job=~".*peerd.*"} == 0
@@ -62,7 +62,7 @@ groups:
         annotations:
           summary: "peerd on {{ $labels.instance }} does not respond"
           description: The metrics endpoint has not responded for five minutes. This node pulls from the registries.
-          runbook_url: docs/operations.md#peerdnodedown
+          runbook_url: docs/alerts.md#peerdnodedown
 
       # One alert for each kind, because all nodes report a node where peerd is not running. Two kinds have their own alerts.
       - alert: PeerdFindingFailed
@@ -72,7 +72,7 @@ groups:
         annotations:
           summary: "Something in {{ $labels.job }} needs a repair ({{ $labels.kind }})"
           description: "{{ $value }} of its nodes report it. `peerd status --cluster` says what to do."
-          runbook_url: docs/operations.md#peerdfindingfailed
+          runbook_url: docs/alerts.md#peerdfindingfailed
 
       # The finding for one transient fault ends after 15 minutes. The threshold leaves room for a small image.
       - alert: PeerdBypassesLasting
@@ -84,7 +84,7 @@ groups:
         annotations:
           summary: "Downloads keep bypassing {{ $labels.job }}"
           description: "{{ $value | humanize }}B in the last six hours. `peerd status --cluster` shows the registry and the cause."
-          runbook_url: docs/operations.md#peerdbypasseslasting
+          runbook_url: docs/alerts.md#peerdbypasseslasting
 
       # During an upgrade, a node has two pods with one address. These two alerts count addresses.
       # A node that was removed for good is a failed member for an hour, but no longer a target of Prometheus.
@@ -97,7 +97,7 @@ groups:
         annotations:
           summary: "{{ $value }} members of {{ $labels.job }} have failed"
           description: They left the cluster without a shutdown and have not returned.
-          runbook_url: docs/operations.md#peerdmembersfailed
+          runbook_url: docs/alerts.md#peerdmembersfailed
 
       - alert: PeerdClusterSplit
         expr: |-
@@ -108,7 +108,7 @@ groups:
         annotations:
           summary: "Nodes of {{ $labels.job }} do not find each other"
           description: "A node sees only {{ $value }} live members, which is less than the number of nodes. It does not share with the others."
-          runbook_url: docs/operations.md#peerdclustersplit
+          runbook_url: docs/alerts.md#peerdclustersplit
 
       - alert: PeerdUpstreamShareHigh
         expr: |-
@@ -120,7 +120,7 @@ groups:
         annotations:
           summary: "{{ $labels.job }} fetches too much from upstream"
           description: "For each byte sent to clients, {{ printf \"%.2f\" $value }} bytes came from upstream in the last hour, so the nodes hardly share."
-          runbook_url: docs/operations.md#peerdupstreamsharehigh
+          runbook_url: docs/alerts.md#peerdupstreamsharehigh
 
       - alert: PeerdRequestsFailing
         expr: |-
@@ -135,7 +135,7 @@ groups:
         annotations:
           summary: "Clients of {{ $labels.job }} get 5xx"
           description: "{{ $value | humanizePercentage }} of the requests to `{{ $labels.handler }}` fail with 5xx."
-          runbook_url: docs/operations.md#peerdrequestsfailing
+          runbook_url: docs/alerts.md#peerdrequestsfailing
 
       - alert: PeerdMirrorPassedBy
         expr: |-
@@ -147,7 +147,7 @@ groups:
         annotations:
           summary: "Pulls bypass {{ $labels.job }}"
           description: "{{ $value | humanizePercentage }} of the mirror's responses are 403, 404 or 502. Pulls work, because containerd falls back to the registry, but nothing is shared."
-          runbook_url: docs/operations.md#peerdmirrorpassedby
+          runbook_url: docs/alerts.md#peerdmirrorpassedby
 
       - alert: PeerdNotAsked
         expr: max by (job, instance, reason) (peerd_mirror_faults) == 1
@@ -156,7 +156,7 @@ groups:
         annotations:
           summary: "containerd does not ask peerd on {{ $labels.instance }} ({{ $labels.reason }})"
           description: Pulls on this node go to the registries. `peerd doctor` there says what to do.
-          runbook_url: docs/operations.md#peerdnotasked
+          runbook_url: docs/alerts.md#peerdnotasked
 
       # The threshold leaves room for a few small images, such as peerd's own.
       - alert: PeerdRegistryNotMirrored
@@ -166,7 +166,7 @@ groups:
         annotations:
           summary: "Pulls from {{ $labels.registry }} bypass {{ $labels.job }}"
           description: "A node has {{ $value | humanize }}B of images from this registry. To share them, add it to `peerd.hosts`."
-          runbook_url: docs/operations.md#peerdregistrynotmirrored
+          runbook_url: docs/alerts.md#peerdregistrynotmirrored
 
       - alert: PeerdCorruptChunks
         expr: increase(peerd_corrupt_chunks_total[1h]) > 0
@@ -174,7 +174,7 @@ groups:
         annotations:
           summary: "Chunks from {{ $labels.source }} are corrupt on {{ $labels.instance }}"
           description: "In the last hour, {{ $value | humanize }} chunks from {{ $labels.source }} did not match their hash. They were fetched again, and not sent to clients."
-          runbook_url: docs/operations.md#peerdcorruptchunks
+          runbook_url: docs/alerts.md#peerdcorruptchunks
 
       - alert: PeerdCacheDiskRefuses
         expr: increase(peerd_chunks_not_kept_total[15m]) > 0
@@ -183,7 +183,7 @@ groups:
         annotations:
           summary: "The cache disk on {{ $labels.instance }} cannot be written"
           description: "{{ $value | humanize }} chunks could not be written in the last 15 minutes. Clients received them, but peers get no new chunks from this node."
-          runbook_url: docs/operations.md#peerdcachediskrefuses
+          runbook_url: docs/alerts.md#peerdcachediskrefuses
 
       - alert: PeerdCacheStarved
         expr: avg by (job) (peerd_cache_limit_bytes < bool peerd_cache_quota_bytes / 10) > 0.5
@@ -192,7 +192,7 @@ groups:
         annotations:
           summary: "The disks of {{ $labels.job }} leave too little room for the cache"
           description: "{{ $value | humanizePercentage }} of the nodes have room for less than a tenth of --cache-size. Nodes that pull later than others may have to use the registry."
-          runbook_url: docs/operations.md#peerdcachestarved
+          runbook_url: docs/alerts.md#peerdcachestarved
 
       - alert: PeerdCacheThrashing
         expr: |-
@@ -204,7 +204,7 @@ groups:
         annotations:
           summary: "The cache on {{ $labels.instance }} is too small"
           description: "It evicts {{ $value | humanize }} bytes per second, more than it sends. Chunks are evicted before they are used. If peerd_cache_limit_bytes is below --cache-size, the disk is the limit: free some space."
-          runbook_url: docs/operations.md#peerdcachethrashing
+          runbook_url: docs/alerts.md#peerdcachethrashing
 
       - alert: PeerdFiltersRefused
         expr: increase(peerd_filters_refused_total[15m]) > 0
@@ -213,7 +213,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} rejects a peer's data ({{ $labels.reason }})"
           description: "{{ $value | humanize }} filters, messages or members were rejected in the last 15 minutes. peerd does not download from a peer whose Bloom filter it rejected."
-          runbook_url: docs/operations.md#peerdfiltersrefused
+          runbook_url: docs/alerts.md#peerdfiltersrefused
 
       - alert: PeerdFalsePositivesHigh
         expr: job:peerd_filter_false_positives:ratio_rate15m > 0.1
@@ -222,7 +222,7 @@ groups:
         annotations:
           summary: "Bloom filters in {{ $labels.job }} have too many false positives"
           description: "{{ $value | humanizePercentage }} of the requests that a filter suggested went to a peer without the chunk. The default of --filter-fp-rate is 1%."
-          runbook_url: docs/operations.md#peerdfalsepositiveshigh
+          runbook_url: docs/alerts.md#peerdfalsepositiveshigh
 
       - alert: PeerdHedgedRequestsHigh
         expr: |-
@@ -233,7 +233,7 @@ groups:
         annotations:
           summary: "Peers in {{ $labels.job }} are slow"
           description: "{{ $value | humanizePercentage }} of the peer requests switched to another peer, because the first was slow."
-          runbook_url: docs/operations.md#peerdhedgedrequestshigh
+          runbook_url: docs/alerts.md#peerdhedgedrequestshigh
 
       - alert: PeerdUpstreamRefused
         expr: increase(peerd_upstream_refused_total[15m]) > 10
@@ -242,7 +242,7 @@ groups:
         annotations:
           summary: "Clients of {{ $labels.instance }} request forbidden upstreams ({{ $labels.reason }})"
           description: "{{ $value | humanize }} requests in the last 15 minutes were denied. Either a registry is missing from the configuration, or a client is probing the node's network."
-          runbook_url: docs/operations.md#peerdupstreamrefused
+          runbook_url: docs/alerts.md#peerdupstreamrefused
 
       - alert: PeerdNodeDoorExposed
         expr: peerd_node_door_exposed == 1
@@ -251,7 +251,7 @@ groups:
         annotations:
           summary: "--http-addr of {{ $labels.instance }} can be reached from other hosts"
           description: Any host that can connect to it can read and fetch everything that peerd can.
-          runbook_url: docs/operations.md#peerdnodedoorexposed
+          runbook_url: docs/alerts.md#peerdnodedoorexposed
 
       - alert: PeerdKeptShortfall
         expr: max by (job) (peerd_kept_missing_copies) > 0
@@ -260,7 +260,7 @@ groups:
         annotations:
           summary: "Kept content of {{ $labels.job }} has too few copies"
           description: "At least {{ $value }} copies have been missing for 30 minutes. `peerd ls` says where and why."
-          runbook_url: docs/operations.md#peerdkeptshortfall
+          runbook_url: docs/alerts.md#peerdkeptshortfall
 
       - alert: PeerdKeptOnlyInCluster
         expr: max by (job) (peerd_kept_only_in_cluster) > 0
@@ -269,7 +269,7 @@ groups:
         annotations:
           summary: "The registry has deleted an image that {{ $labels.job }} keeps"
           description: It exists only in the cluster, and is lost with its last copy. `peerd ls` shows it.
-          runbook_url: docs/operations.md#peerdkeptonlyincluster
+          runbook_url: docs/alerts.md#peerdkeptonlyincluster
 
       - alert: PeerdKeptPressesOnDisk
         expr: peerd_kept_excess_bytes > 0
@@ -278,7 +278,7 @@ groups:
         annotations:
           summary: "Kept content on {{ $labels.instance }} takes more room than the cache may use"
           description: It cannot be downloaded again, so peerd keeps it, even if the kubelet evicts pods. `peerd ls` shows it.
-          runbook_url: docs/operations.md#peerdkeptpressesondisk
+          runbook_url: docs/alerts.md#peerdkeptpressesondisk
 
       - alert: PeerdKeepListUnusable
         expr: max by (job) (peerd_keep_faults) > 0
@@ -287,7 +287,7 @@ groups:
         annotations:
           summary: "Nodes of {{ $labels.job }} cannot apply the keep list"
           description: The list is invalid, or they cannot read their labels. `peerd ls` shows the fault.
-          runbook_url: docs/operations.md#peerdkeeplistunusable
+          runbook_url: docs/alerts.md#peerdkeeplistunusable
 
       # A certificate that is renewed daily is never far from its end.
       - alert: PeerdCertificateExpiring
@@ -299,7 +299,7 @@ groups:
         annotations:
           summary: "The certificate of {{ $labels.instance }} expires soon"
           description: "It expires in {{ $value | humanizeDuration }}. After that, this node cannot share with its peers."
-          runbook_url: docs/operations.md#peerdcertificateexpiring
+          runbook_url: docs/alerts.md#peerdcertificateexpiring
 
       - alert: PeerdCertificateNearlyExpired
         expr: |-
@@ -310,4 +310,4 @@ groups:
         annotations:
           summary: "The certificate of {{ $labels.instance }} expires in less than three days"
           description: "It expires in {{ $value | humanizeDuration }}. After that, this node cannot share with its peers."
-          runbook_url: docs/operations.md#peerdcertificatenearlyexpired
+          runbook_url: docs/alerts.md#peerdcertificatenearlyexpired

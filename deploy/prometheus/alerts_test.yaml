@@ -20,7 +20,7 @@ tests:
             exp_annotations:
               summary: peerd on ill does not respond
               description: The metrics endpoint has not responded for five minutes. This node pulls from the registries.
-              runbook_url: docs/operations.md#peerdnodedown
+              runbook_url: docs/alerts.md#peerdnodedown
       - { eval_time: 20m, alertname: PeerdAbsent, exp_alerts: [] }
 
   - name: a startup taint that stays for longer than peerd's start takes
@@ -38,7 +38,7 @@ tests:
             exp_annotations:
               summary: No pod can start on ill
               description: The node has had peerd's startup taint for three minutes, so peerd is not starting there.
-              runbook_url: docs/operations.md#peerdtaintblockspods
+              runbook_url: docs/alerts.md#peerdtaintblockspods
       - { eval_time: 7m, alertname: PeerdTaintBlocksPods, exp_alerts: [] }
 
   - name: a failed finding that several nodes report
@@ -58,7 +58,7 @@ tests:
             exp_annotations:
               summary: Something in peerd needs a repair (machines)
               description: 2 of its nodes report it. `peerd status --cluster` says what to do.
-              runbook_url: docs/operations.md#peerdfindingfailed
+              runbook_url: docs/alerts.md#peerdfindingfailed
 
   - name: bypasses that last
     interval: 1m
@@ -78,7 +78,7 @@ tests:
             exp_annotations:
               summary: Downloads keep bypassing peerd
               description: 200MB in the last six hours. `peerd status --cluster` shows the registry and the cause.
-              runbook_url: docs/operations.md#peerdbypasseslasting
+              runbook_url: docs/alerts.md#peerdbypasseslasting
 
   - name: no node at all
     interval: 1m
@@ -94,7 +94,7 @@ tests:
             exp_annotations:
               summary: peerd does not respond on any node
               description: Prometheus cannot scrape any peerd pod. All pulls go to the registries.
-              runbook_url: docs/operations.md#peerdabsent
+              runbook_url: docs/alerts.md#peerdabsent
 
   - name: members that have failed, for longer than one takes to start again
     interval: 1m
@@ -129,7 +129,7 @@ tests:
             exp_annotations:
               summary: 2 members of peerd have failed
               description: They left the cluster without a shutdown and have not returned.
-              runbook_url: docs/operations.md#peerdmembersfailed
+              runbook_url: docs/alerts.md#peerdmembersfailed
 
   - name: a node that sees fewer members than there are
     interval: 1m
@@ -150,7 +150,7 @@ tests:
             exp_annotations:
               summary: Nodes of peerd do not find each other
               description: A node sees only 1 live members, which is less than the number of nodes. It does not share with the others.
-              runbook_url: docs/operations.md#peerdclustersplit
+              runbook_url: docs/alerts.md#peerdclustersplit
 
   # Four nodes that pull the same. 60e6 bytes a minute is 1e6 a second; shared well, upstream gives a quarter of it.
   - name: too much from upstream
@@ -181,7 +181,7 @@ tests:
             exp_annotations:
               summary: peerd fetches too much from upstream
               description: "For each byte sent to clients, 0.75 bytes came from upstream in the last hour, so the nodes hardly share."
-              runbook_url: docs/operations.md#peerdupstreamsharehigh
+              runbook_url: docs/alerts.md#peerdupstreamsharehigh
 
   - name: prepared images, which reach containerd without a response
     interval: 1m
@@ -222,7 +222,7 @@ tests:
             exp_annotations:
               summary: Clients of peerd get 5xx
               description: 10% of the requests to `files` fail with 5xx.
-              runbook_url: docs/operations.md#peerdrequestsfailing
+              runbook_url: docs/alerts.md#peerdrequestsfailing
       - { eval_time: 15m, alertname: PeerdMirrorPassedBy, exp_alerts: [] }
       - eval_time: 17m
         alertname: PeerdMirrorPassedBy
@@ -231,7 +231,7 @@ tests:
             exp_annotations:
               summary: Pulls bypass peerd
               description: 75% of the mirror's responses are 403, 404 or 502. Pulls work, because containerd falls back to the registry, but nothing is shared.
-              runbook_url: docs/operations.md#peerdmirrorpassedby
+              runbook_url: docs/alerts.md#peerdmirrorpassedby
 
   - name: one corrupt chunk is enough, for an hour
     interval: 1m
@@ -247,7 +247,7 @@ tests:
             exp_annotations:
               summary: Chunks from cache are corrupt on ill
               description: In the last hour, 1 chunks from cache did not match their hash. They were fetched again, and not sent to clients.
-              runbook_url: docs/operations.md#peerdcorruptchunks
+              runbook_url: docs/alerts.md#peerdcorruptchunks
       - { eval_time: 75m, alertname: PeerdCorruptChunks, exp_alerts: [] }
 
   - name: a disk that cannot be written
@@ -264,7 +264,7 @@ tests:
             exp_annotations:
               summary: The cache disk on ill cannot be written
               description: 210 chunks could not be written in the last 15 minutes. Clients received them, but peers get no new chunks from this node.
-              runbook_url: docs/operations.md#peerdcachediskrefuses
+              runbook_url: docs/alerts.md#peerdcachediskrefuses
 
   - name: disks that leave most nodes little cache
     interval: 1m
@@ -284,7 +284,7 @@ tests:
             exp_annotations:
               summary: The disks of peerd-ill leave too little room for the cache
               description: 100% of the nodes have room for less than a tenth of --cache-size. Nodes that pull later than others may have to use the registry.
-              runbook_url: docs/operations.md#peerdcachestarved
+              runbook_url: docs/alerts.md#peerdcachestarved
 
   # A cache that is full evicts as much as comes in; what is read once only is given out once.
   - name: a cache that evicts more than it gives out
@@ -306,7 +306,7 @@ tests:
             exp_annotations:
               summary: The cache on ill is too small
               description: "It evicts 10M bytes per second, more than it sends. Chunks are evicted before they are used. If peerd_cache_limit_bytes is below --cache-size, the disk is the limit: free some space."
-              runbook_url: docs/operations.md#peerdcachethrashing
+              runbook_url: docs/alerts.md#peerdcachethrashing
 
   - name: filters that are refused
     interval: 1m
@@ -322,7 +322,7 @@ tests:
             exp_annotations:
               summary: ill rejects a peer's data (impostor)
               description: 30 filters, messages or members were rejected in the last 15 minutes. peerd does not download from a peer whose Bloom filter it rejected.
-              runbook_url: docs/operations.md#peerdfiltersrefused
+              runbook_url: docs/alerts.md#peerdfiltersrefused
 
   # 600 chunks a minute with 20 other members are 12000 looks at filters: 1% of them would be 120 that lead nowhere.
   - name: filters that are wrong
@@ -347,7 +347,7 @@ tests:
             exp_annotations:
               summary: Bloom filters in peerd have too many false positives
               description: 20% of the requests that a filter suggested went to a peer without the chunk. The default of --filter-fp-rate is 1%.
-              runbook_url: docs/operations.md#peerdfalsepositiveshigh
+              runbook_url: docs/alerts.md#peerdfalsepositiveshigh
 
   - name: members that keep others waiting
     interval: 1m
@@ -368,7 +368,7 @@ tests:
             exp_annotations:
               summary: Peers in peerd are slow
               description: 20% of the peer requests switched to another peer, because the first was slow.
-              runbook_url: docs/operations.md#peerdhedgedrequestshigh
+              runbook_url: docs/alerts.md#peerdhedgedrequestshigh
 
   - name: upstreams that policy forbids, asked for again and again
     interval: 1m
@@ -384,7 +384,7 @@ tests:
             exp_annotations:
               summary: Clients of ill request forbidden upstreams (address)
               description: "60 requests in the last 15 minutes were denied. Either a registry is missing from the configuration, or a client is probing the node's network."
-              runbook_url: docs/operations.md#peerdupstreamrefused
+              runbook_url: docs/alerts.md#peerdupstreamrefused
 
   - name: a containerd that does not ask
     interval: 1m
@@ -401,7 +401,7 @@ tests:
             exp_annotations:
               summary: containerd does not ask peerd on ill (config_path)
               description: Pulls on this node go to the registries. `peerd doctor` there says what to do.
-              runbook_url: docs/operations.md#peerdnotasked
+              runbook_url: docs/alerts.md#peerdnotasked
 
   - name: a registry that is not mirrored
     interval: 1m
@@ -419,7 +419,7 @@ tests:
             exp_annotations:
               summary: Pulls from large.example bypass peerd
               description: A node has 2GB of images from this registry. To share them, add it to `peerd.hosts`.
-              runbook_url: docs/operations.md#peerdregistrynotmirrored
+              runbook_url: docs/alerts.md#peerdregistrynotmirrored
 
   - name: an exposed listener
     interval: 1m
@@ -435,7 +435,7 @@ tests:
             exp_annotations:
               summary: --http-addr of ill can be reached from other hosts
               description: Any host that can connect to it can read and fetch everything that peerd can.
-              runbook_url: docs/operations.md#peerdnodedoorexposed
+              runbook_url: docs/alerts.md#peerdnodedoorexposed
 
   - name: kept content
     interval: 1m
@@ -458,7 +458,7 @@ tests:
             exp_annotations:
               summary: Kept content on ill takes more room than the cache may use
               description: It cannot be downloaded again, so peerd keeps it, even if the kubelet evicts pods. `peerd ls` shows it.
-              runbook_url: docs/operations.md#peerdkeptpressesondisk
+              runbook_url: docs/alerts.md#peerdkeptpressesondisk
       - eval_time: 30m
         alertname: PeerdKeptShortfall
         exp_alerts:
@@ -466,7 +466,7 @@ tests:
             exp_annotations:
               summary: Kept content of peerd has too few copies
               description: At least 2 copies have been missing for 30 minutes. `peerd ls` says where and why.
-              runbook_url: docs/operations.md#peerdkeptshortfall
+              runbook_url: docs/alerts.md#peerdkeptshortfall
       - eval_time: 5m
         alertname: PeerdKeptOnlyInCluster
         exp_alerts:
@@ -474,7 +474,7 @@ tests:
             exp_annotations:
               summary: The registry has deleted an image that peerd keeps
               description: It exists only in the cluster, and is lost with its last copy. `peerd ls` shows it.
-              runbook_url: docs/operations.md#peerdkeptonlyincluster
+              runbook_url: docs/alerts.md#peerdkeptonlyincluster
       - eval_time: 5m
         alertname: PeerdKeepListUnusable
         exp_alerts:
@@ -482,7 +482,7 @@ tests:
             exp_annotations:
               summary: Nodes of peerd cannot apply the keep list
               description: The list is invalid, or they cannot read their labels. `peerd ls` shows the fault.
-              runbook_url: docs/operations.md#peerdkeeplistunusable
+              runbook_url: docs/alerts.md#peerdkeeplistunusable
 
   # Time begins at 0 here: 864000 is in ten days. 0 is a node without a certificate.
   - name: certificates that end
@@ -507,12 +507,12 @@ tests:
             exp_annotations:
               summary: The certificate of soon expires soon
               description: It expires in 9d 23h 40m 0s. After that, this node cannot share with its peers.
-              runbook_url: docs/operations.md#peerdcertificateexpiring
+              runbook_url: docs/alerts.md#peerdcertificateexpiring
           - exp_labels: { severity: warning, job: peerd, instance: sooner }
             exp_annotations:
               summary: The certificate of sooner expires soon
               description: It expires in 1d 0h 0m 0s. After that, this node cannot share with its peers.
-              runbook_url: docs/operations.md#peerdcertificateexpiring
+              runbook_url: docs/alerts.md#peerdcertificateexpiring
       - eval_time: 20m
         alertname: PeerdCertificateNearlyExpired
         exp_alerts:
@@ -520,4 +520,4 @@ tests:
             exp_annotations:
               summary: The certificate of sooner expires in less than three days
               description: It expires in 1d 0h 0m 0s. After that, this node cannot share with its peers.
-              runbook_url: docs/operations.md#peerdcertificatenearlyexpired
+              runbook_url: docs/alerts.md#peerdcertificatenearlyexpired

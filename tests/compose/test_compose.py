@@ -91,7 +91,7 @@ def test_images_are_shared_while_nodes_come_and_go(
     project.replace("skopeo", shlex.join(skopeo_command()))
     project.replace("registry.example", own_registry.netloc)
     lines = lines_for("tests/compose/test_compose.py")
-    up, push, pull_first, pull_second, scale, down = (line.text for line in lines if line.page == "docs/first-steps.md")
+    up, push, pull_first, pull_second, scale, down = (line.text for line in lines if line.page == "docs/try-locally.md")
     project.run_in_terminal(up)
     project.up("--no-deps", "prometheus")  # Early, because it evaluates the alerts once a minute.
     project.wait_for_members(4, *NODES)
@@ -119,7 +119,7 @@ def test_images_are_shared_while_nodes_come_and_go(
     pulled = project.pull("node3", "registry:5000/demo/other:v1")
     assert share_from(pulled, "peer") >= 0.95, pulled
 
-    for text in dict.fromkeys(line.text for line in lines if line.page != "docs/first-steps.md"):
+    for text in dict.fromkeys(line.text for line in lines if line.page != "docs/try-locally.md"):
         project.run_in_terminal(text)
     project.run_in_terminal(scale)  # This also restarts the killed node.
     project.wait_for_members(6, "node2", "node3")

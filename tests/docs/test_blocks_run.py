@@ -19,7 +19,7 @@ from tests.support.commands import completed
 from tests.support.needs import installed
 
 FILE_SIZE = 32_000_000
-# Save the status of the nodes after the blocks of docs/first-steps.md that contain these commands.
+# Save the status of the nodes after the blocks of docs/try-locally.md that contain these commands.
 STATUS_AFTER = {"upstream": "cmp layer.bin copy.bin", "tls": "cmp layer.bin third.bin"}
 
 
@@ -42,7 +42,7 @@ def run(tmp_path_factory: pytest.TempPathFactory) -> tuple[subprocess.CompletedP
     folder = tmp_path_factory.mktemp("pages")
     statuses = folder / "statuses"
     statuses.mkdir()
-    blocks = [block for name in ("first-steps", "containerd") for block in Page.named(f"docs/{name}.md").blocks("sh")]
+    blocks = [block for name in ("try-locally", "containerd") for block in Page.named(f"docs/{name}.md").blocks("sh")]
     result = subprocess.run(
         [*own_namespaces(), sys.executable, "-m", "tests.support.forked", "bash", "-c", script(blocks)],
         cwd=folder,

@@ -30,7 +30,7 @@ SECONDS_MAX = 240
 MINE = lines_for("tests/docs/test_consoles.py")
 RUNS_TESTS = [line for line in MINE if re.search(r"pytest|make (test|soak)", line.text)]
 IN_THE_PROJECT = [line for line in MINE if re.match(r"promtool|\.venv/bin/python", line.text)]
-ON_A_NODE = [line for line in MINE if line.page == "docs/first-steps.md" and line.text.startswith("peerd ")]
+ON_A_NODE = [line for line in MINE if line.page == "docs/try-locally.md" and line.text.startswith("peerd ")]
 
 
 def named(line: Line) -> str:

@@ -13,7 +13,7 @@ def printed_links() -> set[str]:
     """The links to the manual in the sources."""
     paths = (path for folder in FOLDERS for path in (ROOT / folder).rglob("*") if "__pycache__" not in path.parts)
     links = {link for path in paths if path.is_file() for link in LINK.findall(path.read_text(errors="replace"))}
-    assert "docs/operations.md#peerdabsent" in links
+    assert "docs/alerts.md#peerdabsent" in links
     return links - PAGES_OF_CONTAINERD
 
 

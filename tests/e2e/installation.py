@@ -51,7 +51,7 @@ class Installation:
     def apply(self, values: str, options: str = "") -> None:
         """Apply a YAML snippet as the manual says, and wait until it is in effect."""
         (self._cluster.folder / "values.yaml").write_text(values)
-        self._cluster.follow("docs/kubernetes.md", "helm upgrade", options)
+        self._cluster.follow("docs/change-values.md", "helm upgrade", options)
         self.wait_for_rollout()
 
     def wait_for_rollout(self) -> None:

@@ -62,9 +62,9 @@ class TestGuides:
         network = {"peerd": {"hubAllow": ["198.18.0.0/16"], "upstream": upstream}}
         values = {"files.yaml": FILE_VALUES, "models.yaml": MODEL_VALUES, "network.yaml": json.dumps(network)}
         write_files(cluster.folder, values)
-        cluster.follow("docs/production.md", "helm install", f"--values {','.join(values)} {ALL_AT_ONCE}")
-        cluster.follow("docs/production.md", "rollout status")
-        assert "the disk is too small for a cache of 50.0 GiB" in cluster.follow("docs/production.md", "selftest")
+        cluster.follow("docs/install.md", "helm install", f"--values {','.join(values)} {ALL_AT_ONCE}")
+        cluster.follow("docs/install.md", "rollout status")
+        assert "the disk is too small for a cache of 50.0 GiB" in cluster.follow("docs/install.md", "selftest")
 
     def test_files(self, cluster: Cluster, upstreams: Upstreams) -> None:
         image = upstreams.push("quay.io/prometheus/busybox:latest", 4 * MIB)

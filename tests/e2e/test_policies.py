@@ -72,7 +72,7 @@ class TestCompanyCluster:
     def test_install_skips_unsupported_nodes(self, cluster: Cluster, peerd: Installation) -> None:
         cluster.wait_until(peerd.pods, "a pod for each node", holds=lambda pods: len(pods) >= len(cluster.nodes))
         assert cluster.get("daemonset peerd -n peerd-ns")["status"]["desiredNumberScheduled"] == len(cluster.nodes)
-        cluster.follow("docs/production.md", "rollout status")
+        cluster.follow("docs/install.md", "rollout status")
         peerd.wait_for_one_cluster()
         assert "Sharing works" in peerd.run("selftest")
 

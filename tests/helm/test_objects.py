@@ -493,7 +493,7 @@ class TestMonitoring:
         assert "PrometheusRule" not in {one["kind"] for one in render()}
 
     def test_runbook_links(self) -> None:
-        url = "https://git.example/operations.md"
+        url = "https://git.example/alerts.md"
         objects = render({"peerd": {"metrics": {"prometheusRule": {"enabled": True, "runbookUrl": url}}}})
         (group,) = only(objects, "PrometheusRule", "peerd")["spec"]["groups"]
         links = {rule["alert"]: rule["annotations"]["runbook_url"] for rule in group["rules"] if "alert" in rule}

@@ -79,13 +79,13 @@ def test_options_name_the_values_that_set_them() -> None:
 
 
 def test_page_explains_each_production_value() -> None:
-    named = Page.named("docs/production.md").code
+    named = Page.named("docs/install.md").code
     for name in names_of(PRODUCTION):
         assert any(f"{name}.".startswith(f"{one}.") for one in named), name
 
 
 def test_page_shows_the_production_values() -> None:
-    assert BLOCKS["docs/production.md 1"] == PRODUCTION
+    assert BLOCKS["docs/install.md 1"] == PRODUCTION
 
 
 def names_of(values: dict[str, Any]) -> Iterator[str]:

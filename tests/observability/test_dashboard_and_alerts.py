@@ -221,7 +221,7 @@ def test_alerts_for_separate_nodes_without_upstream(
                 assert first.ask(f"/blobs/http://{FORBIDDEN_HOST}:{port}/secrets").status == 403
 
     wait_for_alerts(prometheus, "peerd-strangers", SEPARATE_NODES_ALERTS, keep_failing)
-    (docs_query,) = Page.named("docs/operations.md").blocks("promql")
+    (docs_query,) = Page.named("docs/alerts.md").blocks("promql")
     found = [one["metric"] for one in prometheus.query(docs_query) if one["metric"]["job"] == "peerd-strangers"]
     assert {one["instance"] for one in found} == {node.netloc for node in separate_nodes}
 

@@ -8,7 +8,7 @@ from app.observability.metrics import FILTER_REFUSALS, UPSTREAM_REFUSALS, Metric
 from tests.docs.markdown import ROOT, Page
 from tests.observability.prometheus import alerts
 
-ALERTS, METRICS = Page.named("docs/operations.md"), Page.named("docs/metrics.md")
+ALERTS, METRICS = Page.named("docs/alerts.md"), Page.named("docs/metrics.md")
 FAMILIES = {
     family.name + ("_total" if family.type == "counter" else ""): family
     for family in Metrics("some node").registry.collect()

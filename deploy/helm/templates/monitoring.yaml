@@ -76,7 +76,7 @@ spec:
   {{- range $rules.groups }}
   {{- range .rules }}
   {{- with .annotations }}
-  {{- $_ := set . "runbook_url" (replace "docs/operations.md" $runbook .runbook_url) }}
+  {{- $_ := set . "runbook_url" (replace "docs/alerts.md" $runbook .runbook_url) }}
   {{- end }}
   {{- end }}
   {{- end }}
