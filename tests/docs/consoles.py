@@ -17,7 +17,7 @@ _RUN_BY = {
     r"docs/alerts\.md (peerd|promtool) .*": "tests/docs/test_consoles.py",
     r"docs/upgrading\.md peerd hosts restore": "tests/docs/test_consoles.py",
     r"docs/try-locally\.md (docker-compose|skopeo) .*": "tests/compose/test_compose.py",
-    r"(README|docs/(development/build|production))\.md docker(-compose)? .*": "tests/compose/test_compose.py",
+    r"(README|docs/(development/build|install))\.md docker(-compose)? .*": "tests/compose/test_compose.py",
     r"(README|docs/[a-z/-]+)\.md (\S+=\S+; +)?(helm|kubectl) .*": "tests/e2e",
     r"docs/gitops\.md peerd certs init --out ca": "tests/e2e",
 }

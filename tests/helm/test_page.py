@@ -31,9 +31,11 @@ NOT_VALUES = {
     "docs/files.md 4",
     "docs/files.md 5",
 }
+# A `null` that removes a value of the installed release. `test_real_cluster.py` applies it.
+ONLY_IN_UPGRADES = {"docs/install.md 3"}
 
 
-@pytest.mark.parametrize("name", sorted(BLOCKS.keys() - NOT_VALUES))
+@pytest.mark.parametrize("name", sorted(BLOCKS.keys() - NOT_VALUES - ONLY_IN_UPGRADES))
 def test_block_of_values_renders(name: str) -> None:
     """Helm checks the values against the chart's schema."""
     values: dict[str, Any] = BLOCKS[name]

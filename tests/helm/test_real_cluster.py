@@ -5,7 +5,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.helm.chart import Document, helm_program
+from tests.docs.markdown import Page
+from tests.helm.chart import CHART, Document, helm_program
 from tests.helm.real_cluster import CHECK, HelmRelease, running_control_plane
 from tests.kubernetes.kube_apiserver import KubeApiserver
 from tests.support.conda_programs import conda_folder
@@ -162,3 +163,22 @@ def test_server_accepts_variables_that_replace_the_charts(release: HelmRelease) 
     variables = '[{"name": "PEERD_ADVERTISE_HOST", "value": "10.0.0.7"}, {"name": "PEERD_NODE_NAME", "value": "a"}]'
     run = release.install(f"--set-json=peerd.extraEnv={variables}")
     assert run.returncode == 0, run.stderr
+
+
+@WITH_EACH_HELM
+def test_trial_on_one_node_pool_widens_as_the_manual_says(release: HelmRelease, tmp_path: Path) -> None:
+    _, one_pool, all_nodes = Page.named("docs/install.md").blocks("yaml")
+    values = tmp_path / "values.yaml"
+
+    def selector() -> dict[str, str]:
+        (daemon_set,) = release.objects("daemonsets")
+        return daemon_set["spec"]["template"]["spec"]["nodeSelector"]
+
+    values.write_text(one_pool)
+    release.install(f"--values={values}").check_returncode()
+    assert selector() == {"kubernetes.io/os": "linux", "eks.amazonaws.com/nodegroup": "canary"}
+
+    values.write_text(all_nodes)
+    run = release.helm("upgrade", "peerd", CHART, "--reset-then-reuse-values", f"--values={values}")
+    assert run.returncode == 0, run.stderr
+    assert selector() == {"kubernetes.io/os": "linux"}
