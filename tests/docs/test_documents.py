@@ -9,6 +9,7 @@ import click
 import pytest
 
 from app.cli import main
+from tests.docs import consoles
 from tests.docs.markdown import ROOT, Page, pages
 
 PAGES = {str(page.path.relative_to(ROOT)): page for page in pages()}
@@ -121,6 +122,10 @@ def test_options_in_text_exist(page: Page) -> None:
     }  # Options of pytest, benchmarks, docker-compose and Docker.
     # `--tls-*` stands for several options.
     assert not {name for name in named if name not in known | others and not name.endswith("*")}
+
+
+def test_a_test_runs_each_console_line() -> None:
+    assert [line for line in consoles.lines() if not line.run_by] == []
 
 
 def test_index_lists_every_page() -> None:
