@@ -3,7 +3,9 @@
 document.addEventListener("DOMContentLoaded", () => {
   for (const table of document.querySelectorAll("table.docutils")) {
     const headings = [...table.querySelectorAll("th")].map((cell) => cell.textContent.trim());
-    if (headings.length < 3 || table.querySelector("th.text-right")) {
+    // Half of a phone's width would break a longer name in the middle.
+    const hasLongName = [...table.querySelectorAll("code .pre")].some((word) => word.textContent.length > 18);
+    if ((headings.length < 3 && !hasLongName) || table.querySelector("th.text-right")) {
       continue;
     }
     table.classList.add("cards");
