@@ -14,3 +14,14 @@ document.addEventListener("DOMContentLoaded", () => {
     }
   }
 });
+
+// Lets long values, paths and URLs in tables wrap between their parts, so that they push no column off the page.
+document.addEventListener("DOMContentLoaded", () => {
+  for (const element of document.querySelectorAll("table.docutils td :is(p, .pre)")) {
+    const texts = [...element.childNodes].filter((node) => node instanceof Text && /\S{24}/.test(node.data));
+    for (const text of texts) {
+      const parts = text.data.split(/(?<=[a-z]{3})(?=[./][a-z]{3})|(?<=\w=|:\/\/)/i);
+      text.replaceWith(...parts.flatMap((part) => [document.createElement("wbr"), part]).slice(1));
+    }
+  }
+});
