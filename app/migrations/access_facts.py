@@ -5,7 +5,8 @@
     v2/access/<line>            an empty file for each line of a kept scope's access list
     v2/kept.json                the `records` of each kept copy
 
-The old stores are deleted. So after a rollback, 0.8.0 has no grant that this version may have ended.
+The old stores are deleted. So after a rollback, 0.8.0 has no grant that this version may have ended. If the disk is too
+full for the facts, the folders get names that 0.8.0 does not know, and the next start reads them there.
 
 The records have no dates, and some of their confirmations may be forged. Their facts are therefore undated: they count
 only in an outage, any denial overrides them, and the registry is asked at the next request.
@@ -15,6 +16,7 @@ Facts whose scope cannot be found are left to `unscoped_facts`.
 
 import hashlib
 import json
+import os
 import re
 import zlib
 from collections import defaultdict
@@ -31,6 +33,7 @@ from app.migrations.documents import Document, Documents
 from app.migrations.kept_copies import ReadGoals
 from app.migrations.unscoped_facts import PUBLIC, UNKNOWN_HOST, UNKNOWN_SCOPE, anonymous_in, refusals, with_scope
 
+_STORES = ("consent", "access", "refused")
 _PRINCIPAL = re.compile(r"[0-9a-f]{32}")
 _LINE = re.compile(r"([0-9a-f]{64})\.([a-z-]+)\.([0-9a-f]{32})\.([0-9]{1,15})")
 _DIGEST = re.compile(rb'"digest"\s*:\s*"(sha(?:256|512):[0-9a-f]{64,128})"')
@@ -46,19 +49,22 @@ _SHOWN_TO = {"confirmed in ": "credential", "node-": "credential", "copied in ":
 def convert(layout: Layout, documents: Documents, read_goals: ReadGoals) -> None:
     """Write the facts, and then delete the old stores."""
     base = layout.kept.parent
-    folders = [base / "consent", base / "access", base / "refused"]
+    # The denials come last, because no grant may outlast its denial.
+    folders = [folder for name in _STORES for folder in base.glob(f"{name}*")]
     copies = documents.read(layout.kept)
     of_copies = [copy.pop("records") for copy in copies.values() if "records" in copy]
-    if not (of_copies or any(folder.exists() for folder in folders)):
+    if not (of_copies or folders):
         return
     with documents.attempt():
         old = _OldStores(layout, documents, of_copies, _images(layout, documents, copies, read_goals))
         documents.create_lines(layout.facts, old.lines())
-        if of_copies and layout.facts not in documents.unsaved:
-            documents.replace(layout.kept, copies)
-        if layout.facts not in documents.unsaved and layout.kept not in documents.unsaved:
-            for folder in filter(Path.exists, folders):  # The denials go last, because no grant may outlast its denial.
+        if of_copies and not documents.shorten(layout.kept, copies):
+            return
+        for folder in folders:
+            if layout.facts not in documents.unsaved:
                 layout.discard(folder)
+            elif folder.name in _STORES:
+                folder.rename(f"{folder}-unmigrated-{os.urandom(4).hex()}")
 
 
 def _images(layout: Layout, documents: Documents, copies: Document, read_goals: ReadGoals) -> set[tuple[str, str]]:
@@ -83,10 +89,10 @@ class _OldStores:
         self._documents = documents
         self._images = images
         self._facts: dict[str, None] = {}
-        self._records = [(path.stem, documents.read(path)) for path in base.glob("consent/??/*.json")]
+        self._records = [(path.stem, documents.read(path)) for path in base.glob("consent*/??/*.json")]
         self._records += [pair for records in of_copies for pair in records.items()]
-        self._marks = {path.name: int(path.stat().st_mtime * 1000) for path in base.glob("refused/*/*")}
-        self._lines = [line.groups() for path in base.glob("access/*") if (line := _LINE.fullmatch(path.name))]
+        self._marks = dict(sorted((path.name, int(path.stat().st_mtime * 1000)) for path in base.glob("refused*/*/*")))
+        self._lines = [line.groups() for path in base.glob("access*/*") if (line := _LINE.fullmatch(path.name))]
         # A scope is a hash like any other. But only scopes have lists, and only their IDs appear in marks.
         identities = {identity for identity, _ in self._records} | {scope for scope, *_ in (*self._lines, *images)}
         self._by_prefix = {identity[:32]: identity for identity in identities}

@@ -12,6 +12,7 @@ from app.cache.layout import Layout
 from tests.keep.lists import wait
 from tests.migrations.scenario import LEAKED, Scenario, assert_serves, served_by
 from tests.migrations.stored import running_node
+from tests.support.disks import memory_disk
 from tests.support.nodes import Node
 from tests.support.releases import LAST_RELEASE
 
@@ -76,6 +77,30 @@ def test_what_is_revoked_after_the_upgrade_stays_revoked_after_a_rollback(tmp_pa
     for run in (release, this_tree):
         with run() as node:
             assert served_by(node, scenario.revoked | scenario.strangers) == set()
+
+
+def test_what_is_revoked_on_a_full_disk_stays_revoked_after_a_rollback(tmp_path: Path) -> None:
+    """The migration cannot write the facts, so it must preserve the release's records."""
+    scenario = Scenario("127.0.126.6")
+    scenario.keep_list += [f"{scenario.url}/closed"]
+    (tmp_path / "disk").mkdir()
+    with memory_disk(tmp_path / "disk", 16 << 20) as disk:
+        this_tree = partial(running_node, tmp_path, disk / "cache", scenario)
+        release = partial(this_tree, program=LAST_RELEASE.program)
+        with scenario.upstreams():
+            with release() as node:
+                wait(node, *scenario.keep_list)
+                assert served_by(node, scenario.revoked) == scenario.revoked.keys()
+            with pytest.raises(OSError, match="No space left"):
+                (disk / "ballast").write_bytes(bytes(16 << 20))
+            with this_tree() as node:
+                assert node.program.logged("its migration continues at the next start: [Errno 28]")
+                revoke(node, scenario)
+        (disk / "ballast").unlink()
+
+        for run in (release, this_tree):
+            with run() as node:
+                assert served_by(node, scenario.revoked | scenario.strangers) == set()
 
 
 def test_denial_of_the_release_ends_the_grant_of_this_tree(tmp_path: Path) -> None:
