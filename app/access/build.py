@@ -74,6 +74,7 @@ class AccessControl:
         )
         self.facts = ClusterFacts(local, peers, replication, kept, core.blob_finder.fingerprints)
         tasks.keep_running(self.store.run, name="tidying facts")
+        tasks.keep_running(self.store.sync_revocations, name="syncing revocations")
         tasks.keep_running(replication.repeat_denials, name="repeating denials")
         layout = core.cache.layout
         self.labels = Labels(layout, settings.consent, unsaved=core.cache.unsaved_documents.pop(layout.labels, None))

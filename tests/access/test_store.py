@@ -2,6 +2,7 @@
 
 import asyncio
 import errno
+import os
 import time
 from collections.abc import AsyncIterator, Callable, Collection, Iterable, Iterator
 from contextlib import asynccontextmanager, contextmanager
@@ -144,6 +145,24 @@ async def test_full_disk_still_records_a_denial(start: Start, denial: Verdict) -
         async with tidying(store := start()):
             store.remove(SCOPE, [SHOWN])  # The attempt to tidy the files fails.
         assert set(start().of(SCOPE)) == {GRANT, denial}
+
+
+async def test_revocation_survives_a_power_loss(start: Start, folder: Path) -> None:
+    def sync(descriptor: int) -> None:
+        if (path := Path(os.readlink(f"/proc/self/fd/{descriptor}"))).is_file():
+            on_disk[path] = path.read_bytes()
+
+    start().add(SCOPE, [GRANT])
+    on_disk = {path: path.read_bytes() for path in folder.iterdir()}
+    syncing = asyncio.create_task((store := start()).sync_revocations())
+    with patch("os.fsync", sync):
+        store.add(SCOPE, [DENIAL])
+        await asyncio.sleep(1)
+    assert syncing.cancel()
+
+    for path in folder.iterdir():
+        path.write_bytes(on_disk.get(path, b""))
+    assert start().of(SCOPE).denies(ALICE)
 
 
 def test_denial_ends_for_good_only_if_the_disk_takes_the_news(start: Start) -> None:

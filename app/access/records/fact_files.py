@@ -100,6 +100,12 @@ class FactFiles:
             self._unsaved.clear()
         self.lines += len(facts)
 
+    async def sync(self) -> None:
+        """Wait until all that was appended would survive a power loss."""
+        for path in (self._folder, self._own):
+            with suppress(OSError):
+                await asyncio.to_thread(_sync, path)
+
     async def replace(self, facts: Sequence[Scoped]) -> None:
         """Replace all files with one that has `facts`. Nothing changes if the disk refuses that."""
         outdated, path = list(self._sizes), self._new_path()
@@ -119,6 +125,14 @@ class FactFiles:
         before = self._sizes.get(path)
         self._sizes[path] = (before or 0) + more_bytes
         self._cache.usage.document_blocks += blocks_of(self._sizes[path]) - (0 if before is None else blocks_of(before))
+
+
+def _sync(path: Path) -> None:
+    descriptor = os.open(path, os.O_RDONLY)
+    try:
+        os.fsync(descriptor)
+    finally:
+        os.close(descriptor)
 
 
 def _write(path: Path, facts: Iterable[Scoped], outdated: Iterable[Path]) -> int:

@@ -66,6 +66,7 @@ class FactStore:
         self._denials: dict[tuple[Name, str], None] = {}
         self._files = FactFiles(cache)
         self._is_untidy = asyncio.Event()
+        self._has_revocation = asyncio.Event()
         self._tidying = asyncio.Lock()
         stored = defaultdict(list)
         for identity, fact in self._files.read():
@@ -95,6 +96,8 @@ class FactStore:
             self._files.append([(scope.identity, one) for one in added])
             if self._files.lines > self._tidy_at:
                 self._is_untidy.set()
+            if any(not one.is_grant and self.of(scope).was_allowed(one.principal or "") for one in added):
+                self._has_revocation.set()
         return added
 
     def remove(self, scope: Name, facts: Collection[Fact]) -> None:
@@ -115,6 +118,17 @@ class FactStore:
         while True:
             await self._is_untidy.wait()
             await self._tidy()
+
+    async def sync_revocations(self) -> None:
+        """Sync the files after each revocation, so that a power loss does not undo it. Runs until cancelled.
+
+        No request waits for that, because a busy disk can take seconds.
+        """
+        while True:
+            await self._has_revocation.wait()
+            self._has_revocation.clear()
+            async with self._tidying:
+                await self._files.sync()
 
     def _all(self) -> Iterator[Scoped]:
         return ((scope.identity, fact) for scope, known in self._scopes.items() for fact in known)
