@@ -72,9 +72,9 @@ class KeeperVersions:
             self.list.entries and (advertisement in self._deleted or self.list.advertisements.nodes(advertisement))
         )
 
-    def is_deleted_somewhere(self, image: ImageReference, kept_copy: KeptCopy) -> bool:
-        """Return whether any keeper has found that upstream has deleted the version of this kept copy."""
-        return self.is_deleted(ContentKey(kept_copy.version), scope_of(image.location))
+    def is_deleted_somewhere(self, image: ImageReference, version: str) -> bool:
+        """Return whether any keeper has found that upstream has deleted this version of an image."""
+        return self.is_deleted(ContentKey(version), scope_of(image.location))
 
     async def of_keepers(self, goal: Goal) -> list[SeenVersion]:
         """Return the versions in which this node and other nodes keep an image.

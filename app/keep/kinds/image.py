@@ -94,12 +94,7 @@ class KeptImage(KeptContent):
         progress.checks += 1
         is_due = progress.checks % PARTS_INTERVALS == 0 and self._list.is_first_keeper(self.goal)
         is_unverified = progress.failures > 0 and not progress.is_checked  # A missing part may be the cause.
-        if (
-            is_due
-            or is_unverified
-            or kept_copy.is_deleted
-            or self._versions.is_deleted_somewhere(self._image, kept_copy)
-        ):
+        if is_due or is_unverified or kept_copy.is_deleted or self._versions.is_deleted_somewhere(self._image, version):
             await self._versions.check_parts(self._image, version)
 
     async def _without_upstream(self, progress: GoalProgress, error: PeerdError) -> UpstreamState:
@@ -146,9 +141,14 @@ class KeptImage(KeptContent):
         return not is_hidden  # Upstream may hide the image from this node alone.
 
     def _was_deleted(self, version: SeenVersion) -> bool:
+        """Return whether this node, or the node from which it takes over, has found a version to be deleted.
+
+        Otherwise the 404s that nodes have got for the version would count as denials again.
+        """
         if (kept_copy := self.kept_copy) is not None and kept_copy.is_deleted:
             return True
-        return self._kept_copies.is_deleted(self.goal.subject, version.version)
+        is_found_here = self._kept_copies.is_deleted(self.goal.subject, version.version)
+        return is_found_here or self._versions.is_deleted_somewhere(self._image, version.version)
 
     async def is_at_upstream(self) -> bool | None:
         """Return whether the registry still has the whole image. None if it fails to respond or may not be asked."""

@@ -525,6 +525,14 @@ EXAMPLES = {
         pools="xy",
         with_credential="",
     ),
+    "deleted-image-moves-in-an-outage": _history(
+        _listed(OPEN, "x"),
+        _step("delete", OPEN, then=9),
+        OUTAGE,
+        _listed(OPEN, "y"),
+        pools="xy",
+        with_credential="",
+    ),
     **ABOUT_STARTS,
     **ABOUT_PARITY,
 }
