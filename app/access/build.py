@@ -109,12 +109,13 @@ class AccessControl:
         )
         self.readiness = ReadinessCheck(policy, self.facts, self)
         self.login = NodeLogin(self.own_access.requests)
-        if mode is Mode.AUTO and settings.pull_through and upstream.providers:
+        has_credential = settings.registry_auth is not None or bool(upstream.providers)
+        if mode is Mode.AUTO and settings.pull_through and has_credential:
             self.access.follow_manifests(self.login.note_pull)
             tasks.keep_running(self.login.follow_pulls, name="logins after pulls")
         if settings.keep_file is not None:
             tasks.keep_running(replication.run, name="facts for keepers")
-            if settings.registry_auth is not None or upstream.providers:
+            if has_credential:
                 follow_passwords = partial(self.login.follow_passwords, settings.keep_interval)
                 tasks.keep_running(follow_passwords, name="passwords of the node")
         self.skipped: SkippedParts | None = None

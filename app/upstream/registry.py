@@ -163,10 +163,6 @@ class Registries:
         provided = (self._providers.cached(_image_names(location, url)) for url in urls)
         return any(one.credentials and one.are_current for one in provided)
 
-    async def has_provider(self, location: _InRegistry) -> bool:
-        """Return whether one of the kubelet's credential providers matches `location`. Raises the errors of `urls`."""
-        return any(self._providers.identities(_image_names(location, url)) for url in await self.urls(location))
-
     async def awaits_provider(self, location: _InRegistry) -> bool:
         """Return whether a credential provider matches `location`, but has not supplied a current password.
 

@@ -104,7 +104,6 @@ class UpstreamSource:
         self.login_state = self._registry.login_state
         self.can_log_in = self._registry.can_log_in
         self.renew_login = self._registry.renew_login
-        self.has_provider = self._registry.has_provider
         self.awaits_provider = self._registry.awaits_provider
         self.note_login_needed = self._registry.note_login_needed
         self.list_page = self._registry.list_page

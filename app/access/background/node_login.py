@@ -14,8 +14,8 @@ from app.access.outages import NoUsableResponse
 from app.access.records.store import now_ms
 from app.access.repositories import scope_of
 from app.access.request import AccessRequest
-from app.access.rules.decision import ANONYMOUS
-from app.access.rules.facts import PUBLIC
+from app.access.rules.decision import ANONYMOUS, Allowed, Denied, Knowledge, Principals, decide
+from app.access.rules.facts import PUBLIC, THIS_NODE, content_id
 from app.content.location import ManifestInRegistry
 from app.errors import PeerdError
 
@@ -111,11 +111,11 @@ class NodeLogin:
                 self._pulls.put_nowait(replace(image, authorization=None))
 
     async def follow_pulls(self) -> None:
-        """Record a grant for the node's credential provider in each pulled repository. Runs until cancelled.
+        """Record a verdict on the node credential in each private repository that pods pull. Runs until cancelled.
 
-        Requests do not wait for the provider's plugin, so a pull is often authorized with the password that the kubelet
-        has sent. That grant does not help other nodes in an outage, because each kubelet has a different password. So
-        this loop runs the plugin, and repeats the access check with the node credential.
+        A pull is authorized with its own secret first. That grant may not help other nodes in an outage, because with
+        cloud logins, each kubelet has a different password. So this loop repeats the access check with the node
+        credential, after running the provider's plugin if there is one.
         """
         while True:
             image = await self._pulls.get()
@@ -125,13 +125,15 @@ class NodeLogin:
     async def _log_in_after_pull(self, image: ManifestInRegistry) -> None:
         upstream = self._context.upstream
         known = self._facts.of(scope_of(image))
-        if not (known.is_private and await upstream.has_provider(image)) or (own := await self._as_node(image)) is None:
+        if not known.is_private or (own := await self._as_node(image)) is None:
             return
-        if await self._is_denied(own):
-            if not await upstream.awaits_provider(image):
-                return  # The pull's first request has just tried the current password.
-        elif known.is_member((await self._facts.principals(own, own.client)).presented):
+        node = await self._facts.principals(own, own.client)
+        content = content_id(self._requests.manifest(image)[1].key)
+        decision = decide(Knowledge(content=content, facts=known), Principals(node.presented))
+        if isinstance(decision, Allowed) and not known.denies(THIS_NODE):
             return
+        if decision is Denied.CREDENTIAL and not await upstream.awaits_provider(image):
+            return  # The current password has been tried.
         await upstream.renew_login(image)
         if await upstream.can_log_in(image):
             await self._ask(image, own)

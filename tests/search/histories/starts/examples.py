@@ -46,6 +46,9 @@ EXAMPLES = {
     "plugin-ends-after-the-pull": _history(
         _start("a", KUBELET, f"{CLOUD}:1"), nodes="ab", with_credential="ab", has_provider=True, plugin_seconds=5
     ),
+    "kubelet-logs-in-before-the-node": _history(
+        _start("a", KUBELET, f"{CLOUD}:1"), nodes="ab", with_credential="ab", has_tokens=True
+    ),
     "kept-image-has-a-skipped-base": _history(
         _start("a", None, f"{OPEN}:1"),
         _start("a", "bob", f"{BLUE}:1"),
