@@ -38,9 +38,10 @@ class Request:
 
 @dataclass
 class _Refusal:
-    """Since which answer a node refuses a user; and for which digest, unless for the whole repository."""
+    """Since which answer, and because of which, a node refuses a user; and for which digest, unless for all."""
 
     since: int
+    answer: Answered
     only: str | None = None
     may_be_forgotten: bool = False
 
@@ -199,17 +200,21 @@ class Images:
         was_granted = digest in self._recorded.get((answer.node, answer.user), set())
         is_known = len(self._upstream.pushed[image.tag]) == 1 or request.reference == digest
         if answer.status == 401 or (request.has_keeper and request.visit.is_undisturbed and is_known and was_granted):
-            self._refusals[key] = _Refusal(request.answers)
+            self._refusals[key] = _Refusal(request.answers, answer)
             self._world.keepers.note_refusal(request.visit, answer.user, request.repository)
         elif was_granted and request.reference == digest and not self._is_refused(*key, None):
-            self._refusals[key] = _Refusal(request.answers, only=digest)
+            self._refusals[key] = _Refusal(request.answers, answer, only=digest)
 
     def _is_refused(self, node: str, user: str | None, repository: str, reference: str | None) -> bool:
         refusal = self._refusals.get((node, user, repository))
         if refusal is None or refusal.only not in (None, reference):
             return False
-        later = self._upstream.answers_to(user, repository, since=refusal.since)
-        return not any((one.node, one.status) == (node, 200) for one in later)
+        given = [one for one in self._upstream.answers_to(user, repository, since=refusal.since) if one.status == 200]
+        # The newest verdict of the cluster counts.
+        elsewhere = (one for one in given if one.number > refusal.answer.number and not one.is_download)
+        return not any(one.node == node for one in given) and not any(
+            refusal.only in (None, one.reference) for one in elsewhere
+        )
 
     # Whole images
 

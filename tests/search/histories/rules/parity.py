@@ -10,7 +10,7 @@ from tests.search.histories.clients import tag_path
 from tests.search.histories.machine import Machine
 from tests.search.histories.parity.catalog import GROUP, TEAM_HOST
 from tests.search.histories.parity.pull import Pull
-from tests.search.histories.parity.registries import Registries
+from tests.search.histories.parity.registries import FAILED_LOGINS_MAX, Registries
 from tests.search.histories.rules.limits import Limit, first_of
 from tests.search.histories.rules.violations import Violation, Visit
 from tests.search.histories.upstream import ROBOT, Answered
@@ -30,6 +30,9 @@ AFTERMATH_SECONDS = 4.0
 
 PULL_SECONDS = 2.0
 """How long a pull may take on a healthy node. One failed connection takes longer."""
+
+BUSY_SECONDS = 2.0
+"""How long a node retries after a 429, which it cannot tell from a locked account, before it tries its credential."""
 
 DECLINE_SECONDS = 10.0
 """For at least this long after a failed connection, a node must not keep its peers waiting."""
@@ -139,7 +142,8 @@ class Parity:
             return
         if pull.from_registry and not self._was_refused_lately(pull, began):
             raise Violation(12, f"{what}, but not all of it from peerd")
-        if (seconds := time.monotonic() - began) > PULL_SECONDS:
+        is_locked = upstream.failed_logins[visit.user] > FAILED_LOGINS_MAX
+        if (seconds := time.monotonic() - began) > PULL_SECONDS + BUSY_SECONDS * is_locked:
             raise Violation(12, f"{what}, but only after {seconds:.1f} s")
 
     def _was_refused_lately(self, pull: Pull, began: float) -> bool:

@@ -192,9 +192,12 @@ class Ready:
         return self._world.has_provider and is_for_nodes and not machine.has_credential
 
     def _for_all(self, promise: Promise) -> list[Promise]:
-        """Public content is also for pods, and for clients with a needless secret."""
+        """Public content is also for pods, and for clients with a needless secret.
+
+        There are no reports if the last keeper has begun to replace the version since `places` asked.
+        """
         reports = self._reports(promise.machine, promise.version)
-        if any(one.ready_for != "everybody" for one in reports):
+        if {one.ready_for for one in reports} != {"everybody"}:
             return [promise]
         promises = [promise]
         if not is_image(promise.version.tag):  # containerd sends a secret only after a challenge.
