@@ -111,12 +111,13 @@ class LocalFacts:
         images = [image for name, image in self.images_with(digest) if name == scope and digest in image.blobs]
         if any(self._is_import(scope, image) for image in images):
             yield Contains(content, IMPORTER, UNDATED)
+        images = [image for image in images if digest in image.from_repository]
         # The node may have written the blob into containerd for another repository. A pull labels it without a
         # download.
         others = (self.store.of(other).about(content) for other in self.store.scopes_with(content) if other != scope)
-        if any(map(_may_be_download, chain.from_iterable(others))):
+        if not images or any(map(_may_be_download, chain.from_iterable(others))):
             return
-        for image in (image for image in images if digest in image.from_repository):
+        for image in images:
             is_public = self.store.of(scope).shown(content_id(ContentKey.of_digest(image.root)), PUBLIC) is not None
             yield Contains(content, PUBLIC if is_public else SOME_CREDENTIAL, UNDATED)
 

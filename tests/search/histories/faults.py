@@ -207,21 +207,13 @@ FAULTS = {
         1,
         {"starts", "steal"},
         ("access/records/local.py", " if digest in image.from_repository", ""),
-        (
-            "access/records/local.py",
-            "if any(map(_may_be_download, chain.from_iterable(others))):",
-            "if False:",
-        ),
+        ("access/records/local.py", " or any(map(_may_be_download, chain.from_iterable(others)))", ""),
     ),
     "label-proves-a-download": _fault(
         1,
         {"starts", "steal"},
         ("containerd/store/inventory.py", "sources[one] == {source}", "source in sources[one]"),
-        (
-            "access/records/local.py",
-            "if any(map(_may_be_download, chain.from_iterable(others))):",
-            "if False:",
-        ),
+        ("access/records/local.py", " or any(map(_may_be_download, chain.from_iterable(others)))", ""),
     ),
     "skipped-layer-is-not-confirmed": _fault(
         9,
