@@ -31,8 +31,8 @@ from app.access.request import (
     WrongSize,
     check_size,
 )
-from app.access.rules.decision import ANONYMOUS, Allowed, Identity, Knowledge, decide, is_refusal
-from app.access.rules.facts import PUBLIC, SOME_CREDENTIAL, UNDATED, Outcome, content_id
+from app.access.rules.decision import ANONYMOUS, Identity, Knowledge, current_proof, is_refusal
+from app.access.rules.facts import PUBLIC, SOME_CREDENTIAL, UNDATED, content_id
 from app.access.rules.policy import AccessPolicy
 from app.content.location import BlobInRegistry, FileAtUrl, Login, ManifestInRegistry
 from app.content.names import Name
@@ -137,16 +137,16 @@ class Authorizer:
             if self.policy.uses_records:
                 known = Knowledge(content=content_id(request.key), facts=self.facts.of(request.scope))
                 client = await self.facts.principals(request, identity, is_accepted=True)
-                allowed = decide(known, client)
-                if not isinstance(allowed, Allowed) or allowed.proof is None or allowed.proof.date == UNDATED:
+                proof = current_proof(
+                    known,
+                    client,
+                    fresh_since=now_ms() - 1000 * self.ttl_seconds,
+                    is_checked=isinstance(cached, Authorized),
+                    is_manifest=isinstance(request.location, ManifestInRegistry),
+                )
+                if proof is None:
                     continue
-                # A former member may still get a public manifest, which renews no membership. And a registry may
-                # block one manifest of an index, as Harbor does for a vulnerable image.
-                is_member = known.facts.date(client.presented, [Outcome.MEMBER]) > now_ms() - 1000 * self.ttl_seconds
-                is_covered = is_member and not isinstance(request.location, ManifestInRegistry)
-                if not (is_covered or isinstance(cached, Authorized) or known.facts.shown(known.content, PUBLIC)):
-                    continue
-                size = allowed.proof.size
+                size = proof.size
             lookup.use(identity)
             with suppress(WrongSize):
                 await check_size(request, lookup, version := request.digest_version.with_size(size))

@@ -1,7 +1,7 @@
 """The rule: a client gets content through a scope if it is allowed there, and the scope contains that content.
 
 `grant` applies the rule to the facts about one scope. `decide` adds the exceptions that hold while upstream gives no
-usable response.
+usable response. `current_proof` adds the conditions that hold while upstream responds.
 """
 
 import math
@@ -205,6 +205,23 @@ def decide(known: Knowledge, client: Principals, *, is_pod: bool = False) -> Dec
     else:
         denied = Denied.UNKNOWN
     return Allowed(needs_outage=True) if known.is_unrestricted_by_policy and is_anonymous else denied
+
+
+def current_proof(
+    known: Knowledge, client: Principals, *, fresh_since: float, is_checked: bool, is_manifest: bool
+) -> Contains | None:
+    """Return the fact by which a client with a fresh verdict gets content without another request, or None.
+
+    `is_checked` says that the verdict was given for this very content. Otherwise the content must be public, or the
+    client must have been a member after the date `fresh_since`: a former member may still get a public manifest. No
+    membership covers a manifest, because a registry may block one of an index, as Harbor does for a vulnerable image.
+    """
+    decision = decide(known, client)
+    if isinstance(decision, Denied) or decision.proof is None or decision.proof.date == UNDATED:
+        return None
+    is_member = known.facts.date(client.presented, [Outcome.MEMBER]) > fresh_since
+    is_covered = is_checked or (is_member and not is_manifest) or known.facts.shown(known.content, PUBLIC)
+    return decision.proof if is_covered else None
 
 
 def _may_read_imports(facts: Facts, client: Principals) -> bool:
