@@ -175,6 +175,10 @@ class UpstreamUnavailable(UpstreamError):
         self.retry_after_seconds = retry_after_seconds
 
 
+class PageInsteadOfToken(UpstreamUnavailable):
+    """A registry's token server has responded with an HTML page, as during maintenance."""
+
+
 class UpstreamDown(UpstreamUnavailable):
     """Upstream has an outage, as far as this node can tell: no address, no connection, no response, or status 5xx."""
 

@@ -17,6 +17,7 @@ from app.content.reference import Reference, full_text
 from app.errors import (
     ContentUnknown,
     NotCached,
+    PageInsteadOfToken,
     PeerdError,
     SourceLied,
     UpstreamBlocked,
@@ -114,7 +115,7 @@ class KeptContent(ABC):
             if not await self._has_credential():
                 return None
             await asyncio.wait_for(self.probe(), CHECK_SECONDS)
-        except SourceLied:
+        except (SourceLied, PageInsteadOfToken):
             return True
         except (PeerdError, TimeoutError):
             return None

@@ -37,9 +37,11 @@ from app.concurrency.single_flight import SingleFlight
 from app.content.json_text import parsed
 from app.content.keyed_hash import KeyedHash
 from app.content.location import Login as LoginMode
+from app.content.login_pages import is_html
 from app.content.pull_token import PullToken, unwrapped
 from app.errors import (
     LoginWanted,
+    PageInsteadOfToken,
     PeerdError,
     UpstreamBlocked,
     UpstreamDenied,
@@ -574,7 +576,8 @@ def _token_of(answer: UpstreamResponse, realm: UpstreamUrl, default_seconds: flo
         token = document.get("token") or document.get("access_token")
         expires_seconds = int(float(document.get("expires_in") or default_seconds))  # `int` refuses NaN.
     except (ValueError, TypeError, AttributeError, OverflowError) as error:
-        raise UpstreamUnavailable(f"{realm.origin} sent no valid token document") from error
+        kind = PageInsteadOfToken if is_html(answer.headers.get("Content-Type")) else UpstreamUnavailable
+        raise kind(f"{realm.origin} sent no valid token document") from error
     # Other characters could inject a header (RFC 6750, section 2.1: b64token).
     if not isinstance(token, str) or not token.isascii() or not token.isprintable() or " " in token or not token:
         raise UpstreamUnavailable(f"{realm.origin} sent no valid token")

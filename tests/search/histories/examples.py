@@ -533,6 +533,15 @@ EXAMPLES = {
         pools="xy",
         with_credential="",
     ),
+    "new-node-meets-a-maintenance-page": _history(
+        _listed(CLOSED, "x"),
+        _step("pull", "b", "alice", CLOSED, then=6),
+        _step("replace", "b", then=6),
+        pools="xy",
+        with_credential="a",
+        has_tokens=True,
+        tried_in=(PAGE,),
+    ),
     **ABOUT_STARTS,
     **ABOUT_PARITY,
 }
