@@ -23,6 +23,9 @@ LAST_PULLS_MAX = 5
 SLOW_PULL_SECONDS = VERDICT_SECONDS + 10
 MANY_PASSWORDS = 70
 
+STEP_SECONDS = 0.002
+"""The shortest time between two steps. Facts are dated in milliseconds, and a denial wins a tie."""
+
 
 class WorldOfParity(World):
     """The last node is a spare, which pulls only in the end. A step ends when its clients have ended."""
@@ -56,6 +59,7 @@ class WorldOfParity(World):
         """Each step checks its own requests."""
 
     async def _take(self, step: Step) -> None:
+        await asyncio.sleep(STEP_SECONDS)
         self.parity.note_state()
         await super()._take(step)
 
