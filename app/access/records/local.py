@@ -221,5 +221,5 @@ class LocalFacts:
 
 
 def _may_be_download(fact: Fact) -> bool:
-    """Return whether a fact may stand for a download by this node. The records of earlier releases do not say."""
+    """Return whether a fact may stand for a download by this node. An undated fact does not say."""
     return isinstance(fact, Contains) and (fact.shown_to in ABOUT_OWN_COPY or fact.date == UNDATED)
