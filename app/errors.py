@@ -117,6 +117,10 @@ class Unobtainable(ContentError):
     of_upstream: "UpstreamError | None" = None
 
 
+class Overloaded(Unobtainable):
+    """Nodes respond so late that the client cannot wait for them. The work goes on, so the client should ask again."""
+
+
 class UpstreamError(PeerdError):
     """Upstream denied the request or failed, or must not be asked."""
 

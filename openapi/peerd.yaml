@@ -25,7 +25,7 @@ info:
     **Errors.** Errors under `/v2` are OCI error documents, all others are problem documents (RFC 9457). If a path does not support a
     method, the response is 405 with `Allow`. If an image is unavailable, a 404 makes the client fall back to the
     registry, where it can wait or log in. containerd falls back after any error and may report this node's, so it gets 401, 403 or 502 with the
-    cause, for `HEAD` in the reason phrase; except for `HEAD` with `Cache-Control: max-stale=0`. The status is never 408 or 429.
+    cause, for `HEAD` in the reason phrase; except for `HEAD` with `Cache-Control: max-stale=0`. The status is never 429.
     Lists of referrers and tags fail with 403 or 502, because a 404 would mean that there are none.
 
     **Logins.** If containerd sends no credential and the registry requires one, the response is 401 with the registry's
@@ -242,6 +242,7 @@ paths:
         "401": { $ref: "#/components/responses/OciUnauthorized" }
         "403": { $ref: "#/components/responses/OciDenied" }
         "404": { $ref: "#/components/responses/OciBlobUnknown" }
+        "408": { $ref: "#/components/responses/OciOverloaded" }
         "412": { $ref: "#/components/responses/OciPreconditionFailed" }
         "416": { $ref: "#/components/responses/OciRangeNotSatisfiable" }
         "500": { $ref: "#/components/responses/OciInternalError" }
@@ -263,6 +264,7 @@ paths:
         "401": { $ref: "#/components/responses/OciUnauthorized" }
         "403": { $ref: "#/components/responses/OciDenied" }
         "404": { $ref: "#/components/responses/OciBlobUnknown" }
+        "408": { $ref: "#/components/responses/OciOverloaded" }
         "412": { $ref: "#/components/responses/OciPreconditionFailed" }
         "500": { $ref: "#/components/responses/OciInternalError" }
         "502": { $ref: "#/components/responses/OciUnavailable" }
@@ -1967,6 +1969,17 @@ components:
               - code: UNAVAILABLE
                 message: https://ghcr.io:443 keeps answering 429
                 detail: { advice: "try again; if the error persists, check that this node can reach upstream" }
+    OciOverloaded:
+      description: Nodes are too overloaded to begin the response within 20 s. Only containerd gets this response, and repeats its request.
+      headers: *oci_error_headers
+      content:
+        application/json:
+          schema: { $ref: "#/components/schemas/OciErrors" }
+          example:
+            errors:
+              - code: UNAVAILABLE
+                message: this node or its peers are overloaded, and are still getting the blob
+                detail: { advice: try again }
     OciListDenied:
       description: The registry refuses the list, or this node may not use the registry.
       headers: *oci_error_headers

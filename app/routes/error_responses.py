@@ -4,8 +4,8 @@ Under `/v2`, errors are OCI error documents (distribution-spec, Error Codes). Mo
 errors, and then fall back to the registry. containerd falls back after any error status. If the pull then fails,
 containerd may show the user this node's error, and a 404 would wrongly suggest that the image does not exist. So if
 containerd may show the error (see `_reports_error`), a denial or a failure gets 401, 403 or 502 instead of 404.
-containerd does not get 408 or 429, because it would repeat the request immediately at the same host. After a 401 with a
-challenge, containerd retries once with the pod's credential.
+After 408 or 429, containerd repeats the request immediately at the same host. So it gets 408 only if nodes are
+overloaded, and never 429. After a 401 with a challenge, containerd retries once with the pod's credential.
 
 On other paths, errors are problem documents (RFC 9457). If upstream has denied the request, the response has upstream's
 own status. If this node cannot or may not fetch a file, overlaybd gets a redirect to upstream instead of an error
@@ -31,6 +31,7 @@ from app.errors import (
     ContentChanged,
     ContentUnknown,
     NotForPods,
+    Overloaded,
     PeerdError,
     RangeNotSatisfiable,
     UpstreamDenied,
@@ -85,6 +86,7 @@ _TABLE: tuple[tuple[type[PeerdError], _ErrorRow], ...] = (
         _ErrorRow(404, "UNAVAILABLE", 502, "try again; if the error persists, check that this node can reach upstream"),
     ),
     (ContentChanged, _ErrorRow(404, "UNAVAILABLE", 503, "try again to get the new version")),
+    (Overloaded, _ErrorRow(408, "UNAVAILABLE", 503, "try again")),
     (PeerdError, _ErrorRow(404, "UNAVAILABLE", 502, "try again; the node's log says which sources failed and why")),
 )
 
@@ -107,7 +109,7 @@ def respond_with_error(request: Request, error: PeerdError) -> Response:
         is_challenge = "WWW-Authenticate" in response.headers
         if is_challenge:
             node_of(request).health.bypasses.challenged(request.query_params.get("ns", ""))
-        elif is_containerd(request.scope["headers"]):
+        elif is_containerd(request.scope["headers"]) and not isinstance(error, Overloaded):
             node_of(request).health.declined(request.query_params.get("ns", ""), error)
         # A missing login is not logged, because nothing is wrong with this node or upstream. Clients that do not log in
         # at a mirror still ask it for private images.

@@ -49,6 +49,7 @@ from app.routes.node import NodeServices, node_of
 from app.routes.responses import clients, conditions
 from app.routes.responses.held_configuration import held_if_pipelined
 from app.routes.responses.http_range import parse_range
+from app.routes.responses.mirror_timeout import MirrorTimeout
 from app.routes.responses.sending import CACHE_STATUS, FoundContent
 
 log = logging.getLogger(__name__)
@@ -172,8 +173,9 @@ async def get_blob(
         can_log_in=can_log_in_here(request),
         has_pull_token=PullToken.of(authorization) is not None,
     )
+    timeout = replace(node.mirror_timeout, is_repeated=True)  # A fallback would cost one more copy of the blob.
     with _part_of_pull(request, location) as pull_request:
-        async with _mirror_timeout(request, partial(node.access.activity, location)):
+        async with _mirror_timeout(request, partial(node.access.activity, location), timeout):
             found = await node.access.find(location)
         if pull_request is not None:
             pull_request.found(wanted)
@@ -198,7 +200,7 @@ async def get_blob(
         return Response(headers={**headers, "Content-Length": str(size), "Content-Type": _BLOB_TYPE})
     if is_pull := clients.is_containerd(request.scope["headers"]):
         found = await _for_containerd(request, found, location)
-    content = FoundContent(found, headers, _BLOB_TYPE, "blob", node.access, node.transfers, node.mirror_timeout)
+    content = FoundContent(found, headers, _BLOB_TYPE, "blob", node.access, node.transfers, timeout)
     if is_pull:
         content = replace(content, observer=partial(node.pulls.sending, location, size))
     else:
@@ -339,15 +341,20 @@ def _part_of_pull(
 
 
 def _mirror_timeout(
-    request: Request, activity: Callable[[], object] = lambda: None, *, is_last_resort: bool = False
+    request: Request,
+    activity: Callable[[], object] = lambda: None,
+    timeout: MirrorTimeout | None = None,
+    *,
+    is_last_resort: bool = False,
 ) -> AbstractAsyncContextManager[None]:
     """Return a context manager that applies `--mirror-timeout`, if the client can fall back to the registry.
 
-    The block raises Unobtainable if the result of `activity` stops changing. `is_last_resort` turns the timeout off:
-    the client has already failed at the registry, so it has nowhere to fall back to.
+    The block raises Unobtainable if the result of `activity` stops changing. `timeout` replaces the node's.
+    `is_last_resort` turns the timeout off: the client has already failed at the registry, so it has nowhere to fall
+    back to.
     """
     is_limited = clients.falls_back(request.scope["headers"]) and not is_last_resort
-    return node_of(request).mirror_timeout.limit(activity) if is_limited else nullcontext()
+    return (timeout or node_of(request).mirror_timeout).limit(activity) if is_limited else nullcontext()
 
 
 def _image(request: Request, name: str, namespace: str | None) -> tuple[str, str]:

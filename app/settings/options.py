@@ -333,7 +333,8 @@ class UpstreamOptions(Options):
     mirror_timeout: Seconds = _option(
         "5s",
         "How long a /v2 request may wait for its first byte without progress. After that it fails, and "
-        "containerd falls back to the registry. While this node or others are overloaded, it grows to at most 26 s.",
+        "containerd falls back to the registry. While this node or others are overloaded, it grows to at most 26 s, "
+        "and for a layer to two minutes.",
         gt=0,
     )
 

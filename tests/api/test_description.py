@@ -233,10 +233,11 @@ def test_error_formats() -> None:
     assert seen
 
 
-def test_mirror_has_no_status_that_containerd_retries() -> None:
+def test_containerd_repeats_only_requests_for_blobs() -> None:
     for path, _, operation in operations():
         if path.startswith("/v2") and not path.endswith(("/referrers/{digest}", "/tags/list")):
-            assert not {"408", "429", "503"} & operation["responses"].keys()
+            repeated = {"408", "429", "503"} & operation["responses"].keys()
+            assert repeated == ({"408"} if operation["operationId"] in ("get_blob", "head_blob") else set())
 
 
 def test_operations_that_only_refuse_come_last() -> None:

@@ -15,7 +15,7 @@ from app.content.key import ContentKey
 from app.content.source import Content, Sink, SourceKind, Stat
 from app.download import fetch
 from app.download.reader import Reading
-from app.errors import SourceUnavailable, Unobtainable
+from app.errors import Overloaded, SourceUnavailable, Unobtainable
 from app.observability.request_log import CORRELATION_ID
 from app.observability.transfers import Transfers
 from app.resolver.blobs import Found
@@ -38,6 +38,34 @@ async def test_the_timeout_grows_with_delays_that_appear_meanwhile(seconds: int,
         async with MirrorTimeout(seconds, lambda: delay if clock() - began > 3 else 0).limit():
             await asyncio.sleep(1000)
     assert clock() - began == pytest.approx(waited)
+
+
+@pytest.mark.parametrize(
+    ("seconds", "delay", "is_active", "waited", "error"),
+    [
+        pytest.param(5, 0, False, 5, Unobtainable, id="healthy nodes"),
+        pytest.param(5, 4, False, 17, Unobtainable, id="containerd waits long enough"),
+        pytest.param(5, 6, False, 20, Overloaded, id="overloaded"),
+        pytest.param(5, 20, True, 20, Overloaded, id="overloaded, with progress"),
+        pytest.param(60, 20, False, 60, Unobtainable, id="the operator wants a long timeout"),
+    ],
+)
+@in_virtual_time
+async def test_overloaded_nodes_have_the_request_repeated_before_containerd_gives_up(
+    seconds: int, delay: int, is_active: bool, waited: int, error: type[Exception]
+) -> None:
+    clock = asyncio.get_running_loop().time
+    began = clock()
+    with pytest.raises(Unobtainable) as raised:
+        async with MirrorTimeout(seconds, lambda: delay, is_repeated=True).limit(clock if is_active else int):
+            await asyncio.sleep(1000)
+    assert (raised.type, clock() - began) == (error, pytest.approx(waited))
+
+
+@in_virtual_time
+async def test_overloaded_nodes_send_the_head_if_they_know_it() -> None:
+    timeout = MirrorTimeout(5, lambda: 20, is_repeated=True)
+    assert await first_slice(late_bytes(asyncio.Event())(), int, timeout, waited_seconds=1) is None
 
 
 @in_virtual_time

@@ -5,6 +5,7 @@ server, and the registry that containerd uses is correct. So a pull can only fai
 fault.
 """
 
+import asyncio
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import AbstractContextManager
 from itertools import product
@@ -16,6 +17,7 @@ from app.content.digest import Digest
 from tests.containerd.daemon import Containerd
 from tests.containerd.registry import tiny_registry
 from tests.containerd.releases import with_each_release
+from tests.support import long_timeouts
 from tests.support.nodes import Node, running_alone
 from tests.support.oci import OciImage, build_image
 from tests.support.origin import Origin, always, file
@@ -26,8 +28,8 @@ pytestmark = pytest.mark.system
 
 CHUNK_BYTES = 256 << 10
 FORBIDDEN_STATUSES = (408, 429)
-"""peerd must not send these: containerd would repeat the request five times immediately, instead of falling back to
-the registry."""
+"""peerd must not send these for a fault: containerd would repeat the request five times immediately, instead of falling
+back to the registry."""
 
 
 def running_node(folder: Path, origin: Origin) -> AbstractContextManager[Node]:
@@ -127,6 +129,17 @@ def publish(origin: Origin, seed: str, faults: Mapping[str, Fault]) -> tuple[str
 
 
 def pull(containerd: Containerd, folder: Path, node: Node, repository: str, image: OciImage) -> list[str]:
+    """Pull the image as `fetch` does, and check that containerd had to repeat no request."""
+    asked = fetch(containerd, folder, node, repository, image)
+    assert not any(count_of(node, status) for status in FORBIDDEN_STATUSES)
+    return asked
+
+
+def count_of(node: Node, status: int) -> float:
+    return node.metric("peerd_request_duration_seconds_count", code=str(status))
+
+
+def fetch(containerd: Containerd, folder: Path, node: Node, repository: str, image: OciImage) -> list[str]:
     """Pull the image with containerd. Returns the requests that the registry itself received."""
     with tiny_registry(image) as registry:
         (folder / "trap.test").mkdir()
@@ -134,8 +147,6 @@ def pull(containerd: Containerd, folder: Path, node: Node, repository: str, imag
         options = (*containerd.programs.one_platform, "--hosts-dir", folder)
         containerd.ctr("content", "fetch", *options, f"trap.test/{repository}:v1")
         assert {str(digest) for digest in image.digests} <= containerd.blobs()
-        for status in FORBIDDEN_STATUSES:
-            assert node.metric("peerd_request_duration_seconds_count", code=str(status)) == 0
         return registry.asked
 
 
@@ -174,3 +185,22 @@ def test_correct_upstream_is_sufficient(
     assert pull(running_containerd, tmp_path, node, repository, image) == []
     blobs = [origin.asked_for(f"/v2/{repository}/blobs/{layer}") for layer in image.layers]
     assert [len(asked) for asked in blobs] == [2, 2], "once whether it is public, and once for its bytes"
+
+
+@with_each_release
+def test_overloaded_node_keeps_containerd_from_the_registry(
+    running_containerd: Containerd, new_folder: Callable[[], Path], origin: Origin, tmp_path: Path
+) -> None:
+    """A patient node counts as overloaded. Upstream confirms no blob before containerd has been told to ask again."""
+
+    def late(data: bytes) -> Script:
+        async def script(asked: Asked, wire: Wire) -> None:
+            while not await asyncio.to_thread(count_of, node, 408):
+                await asyncio.sleep(0.5)
+            await file(data)(asked, wire)
+
+        return script
+
+    with running_alone(new_folder(), "--registry", f"trap.test={origin.url}", long_timeouts.OPTION) as node:
+        assert fetch(running_containerd, tmp_path, node, *publish(origin, "overloaded", {"blob": late})) == []
+        assert count_of(node, 408)

@@ -1,6 +1,7 @@
 """An HTTP client that behaves like containerd 1.6 (remotes/docker: resolver.go, fetcher.go, httpreadseeker.go).
 
-If the node answers 404 or 5xx, or does not answer, the client falls back to the origin. If a body ends early with an
+If the node answers 404 or 5xx, or does not answer, the client falls back to the origin. After 408, it first
+repeats the request five times. If a body ends early with an
 orderly close, the client resumes at the same byte with `Range`, and asks the node first again. It fails if a connection
 is reset, or if a mirror's response would also make containerd fail. It downloads up to three blobs of an image in
 parallel.
@@ -23,6 +24,9 @@ from tests.support.wire import SILENCE_SECONDS_MAX, End, Head, Wire
 BLOBS_AT_ONCE = 3
 FRUITLESS_MAX = 3
 """How often in a row the client resumes a body without receiving another byte."""
+
+REPETITIONS_MAX = 5
+"""How often the client repeats a request after the status 408."""
 
 PIECE_BYTES = 256 << 10
 
@@ -185,7 +189,9 @@ class Client:
         endpoints: list[tuple[Address, str]] = [(self.node, place.at_node)] if self.node is not None else []
         endpoints.append((place.origin, place.at_origin))
         why: object = None
-        for address, target in endpoints:
+        repetitions = 0
+        while endpoints:
+            address, target = endpoints.pop(0)
             of_node = address == self.node
             began = time.monotonic()
             with ExitStack() as stack:
@@ -206,6 +212,9 @@ class Client:
                         stack.pop_all()
                         return wire, head, of_node
                     why = head.status
+                    if head.status == 408 and (repetitions := repetitions + 1) <= REPETITIONS_MAX:
+                        endpoints.insert(0, (address, target))
+                        continue
             if of_node:
                 self.tally.add(turned_to_origin=1)
         raise OriginAway(f"{place.at_origin}: {why}")
@@ -217,7 +226,7 @@ class Client:
         After any other response of a mirror, containerd's pull would fail.
         """
         if head.status not in (200, 206):
-            if of_node and head.status != 404 and head.status < 500:
+            if of_node and head.status not in (404, 408) and head.status < 500:
                 raise ClientFailed(f"{target}: the node answered {head.status}")
             return
         if head.status != (206 if asked else 200):

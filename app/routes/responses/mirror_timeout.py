@@ -5,7 +5,15 @@ from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
 
-from app.errors import Unobtainable
+from app.errors import Overloaded, Unobtainable
+
+HEADERS_SECONDS = 20.0
+"""The longest time that containerd waits for the headers of a blob, while this node is still getting that blob.
+
+Since version 2.3, containerd falls back to the registry after 30 s without headers, but waits minutes within a body.
+So it gets the headers after this time, even without the first bytes. If they are not known yet because nodes are
+overloaded, it is told to repeat its request. If the download has stalled, it gets an error, so that it falls back.
+"""
 
 EXTENDED_SECONDS_MAX = 26.0
 """The maximum seconds to which `--mirror-timeout` is extended while peers are slow.
@@ -30,15 +38,33 @@ class MirrorTimeout:
 
     Peers are slow when many nodes pull at the same time. Without the extension, the clients of all these nodes would
     time out and fall back to the registry together, which would be no faster.
+
+    If the extension exceeds HEADERS_SECONDS, the nodes are *overloaded*. With `is_repeated`, a request then ends after
+    that time with `Overloaded`, and the client repeats it. containerd does so five times, and then falls
+    back.
     """
 
     seconds: float
     delay: Callable[[], float] = lambda: 0.0
     extended_max: float = EXTENDED_SECONDS_MAX
+    is_repeated: bool = False
 
     def extended_seconds(self) -> float:
         """Return the current timeout, including the extension for slow peers."""
-        return max(self.seconds, min(self.seconds + PEERS_IN_TURN * self.delay(), self.extended_max))
+        return max(self.seconds, min(self._needed_seconds(), self.extended_max))
+
+    def _needed_seconds(self) -> float:
+        return self.seconds + PEERS_IN_TURN * self.delay()
+
+    def wants_repetition(self) -> bool:
+        """Return whether the client should repeat a request that takes too long, instead of falling back."""
+        return self.is_repeated and self.seconds < HEADERS_SECONDS < self._needed_seconds()
+
+    def error(self, message: str) -> Unobtainable:
+        """Return the error for a request that has taken too long. `message` is for one that should not be repeated."""
+        if self.wants_repetition():
+            return Overloaded("this node or its peers are overloaded, and are still getting the blob")
+        return Unobtainable(message)
 
     @asynccontextmanager
     async def limit(self, activity: Callable[[], object] = lambda: None) -> AsyncIterator[None]:
@@ -54,7 +80,7 @@ class MirrorTimeout:
             if not limit.expired():
                 raise
             seconds = self.extended_seconds()
-            raise Unobtainable(f"no source made progress for {seconds:.1f} s (--mirror-timeout)") from error
+            raise self.error(f"no source made progress for {seconds:.1f} s (--mirror-timeout)") from error
 
 
 class _Checks:
@@ -70,7 +96,7 @@ class _Checks:
         self._timeout = timeout
         self._loop = asyncio.get_running_loop()
         self._seen = activity()
-        self._seen_at = self._loop.time()
+        self._began = self._seen_at = self._loop.time()
         self._timer = self._loop.call_later(timeout.seconds / 10, self._check)
 
     def stop(self) -> None:
@@ -82,7 +108,10 @@ class _Checks:
         if (activity := self._activity()) != self._seen:
             self._seen = activity
             self._seen_at = now
-        if (left := self._seen_at + self._timeout.extended_seconds() - now) > 0:
+        deadline = self._seen_at + self._timeout.extended_seconds()
+        if self._timeout.wants_repetition():
+            deadline = self._began + HEADERS_SECONDS
+        if (left := deadline - now) > 0:
             self._timer = self._loop.call_later(min(left, self._timeout.seconds / 10), self._check)
         else:
             self._limit.reschedule(now)

@@ -29,19 +29,11 @@ from app.resolver.blobs import BlobFinder, Found, Readable
 from app.response_outcome import ClientLeft
 from app.routes.responses.clients import Headers, falls_back, is_overlaybd
 from app.routes.responses.http_range import ByteRanges, RequestedRange, resolve
-from app.routes.responses.mirror_timeout import MirrorTimeout
+from app.routes.responses.mirror_timeout import HEADERS_SECONDS, MirrorTimeout
 from app.routes.responses.resumes import Resumes
 from app.server.messages import BodyBrokenOff, Send, send_slice
 
 log = logging.getLogger(__name__)
-
-HEADERS_SECONDS = 20.0
-"""The longest time that containerd waits for response headers. They are then sent even without the first bytes.
-
-Since version 2.3, containerd falls back to the registry after 30 s without headers, but waits minutes within a body.
-Sending the headers keeps it from falling back merely because peers are busy. If the download of the first chunk has
-stalled, containerd gets an error instead, so that it can still fall back.
-"""
 
 TOGETHER_BYTES_MAX = 2 << 20
 """The largest range, in bytes, that this node fetches completely before it sends overlaybd the response headers.
@@ -333,8 +325,8 @@ class FoundContent:
         first = await first_slice(slices, readable.activity, mirror_timeout, waited_seconds)
         if first is not None:
             return first, itertools.chain([slices], map(readable.slices, wanted[1:]))
-        if _is_stalled(readable, mirror_timeout):
-            raise Unobtainable(f"no source has sent the first bytes within {HEADERS_SECONDS:.0f} s")
+        if mirror_timeout is not None and _is_stalled(readable, mirror_timeout):
+            raise mirror_timeout.error(f"no source has sent the first bytes within {HEADERS_SECONDS:.0f} s")
         return None, map(readable.slices, wanted)  # `slices` has ended, so the first range begins again.
 
     async def _first_slices(
@@ -360,7 +352,5 @@ class FoundContent:
         return readable.slices(wanted)
 
 
-def _is_stalled(readable: Readable, mirror_timeout: MirrorTimeout | None) -> bool:
-    if mirror_timeout is None or not isinstance(readable, Reading):
-        return False
-    return readable.is_stalled(mirror_timeout.extended_seconds())
+def _is_stalled(readable: Readable, mirror_timeout: MirrorTimeout) -> bool:
+    return isinstance(readable, Reading) and readable.is_stalled(mirror_timeout.extended_seconds())
