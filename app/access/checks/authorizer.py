@@ -15,7 +15,7 @@ from typing import Any, TypeVar
 
 from app.access.checks.fallbacks import Fallbacks
 from app.access.checks.refusals import Refusals
-from app.access.outages import ANONYMOUS_SECONDS, NoUsableResponse, OutageDetector, PullStep
+from app.access.outages import ANONYMOUS_SECONDS, IMAGE_SECONDS_MAX, NoUsableResponse, OutageDetector, PullStep
 from app.access.records.check_cache import Authorized, CheckCache
 from app.access.records.cluster import ClusterFacts
 from app.access.records.peers import Question
@@ -238,7 +238,12 @@ class Authorizer:
         self, request: AccessRequest[T], lookup: UpstreamLookup[T], identities: list[Identity]
     ) -> ContentVersion[T]:
         errors: dict[Identity, PeerdError] = {}
+        too_late = self.check_cache.clock() + IMAGE_SECONDS_MAX
         for identity in identities:
+            is_down = request.is_in_registry and any(isinstance(one, UpstreamDown) for one in errors.values())
+            if is_down and self.check_cache.clock() > too_late:  # The client would wait as long again for its error.
+                errors[identity] = UpstreamUnavailable(f"{request.location.host} does not answer")
+                continue
             try:
                 async with asyncio.timeout(ANONYMOUS_SECONDS if identity == ANONYMOUS != identities[-1] else None):
                     response = await self._ask(request, lookup, identity, self._login(request, identity))

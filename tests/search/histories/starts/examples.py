@@ -4,7 +4,7 @@ from typing import Any
 
 from tests.search.histories.history import ALL, History, Step
 from tests.search.histories.starts.catalog import BLUE, CLOUD, FORGERIES, FREE, KUBELET, OPEN, RED, forged_tag
-from tests.search.histories.upstream import FIREWALL, NO_TOKENS
+from tests.search.histories.upstream import FIREWALL, HANGS, NO_TOKENS
 
 
 def _history(*steps: Step, nodes: str = "abc", with_credential: str = "", refusal: int = 401, **more: Any) -> History:
@@ -58,6 +58,14 @@ EXAMPLES = {
         nodes="ab",
         with_credential="ab",
         discards_layers=True,
+    ),
+    "unknown-image-fails-while-the-registry-hangs": _history(
+        _start("a", "ann", f"{RED}:1"),
+        Step("outage", (HANGS,), 2),
+        _start("a", "ann", f"{RED}:all"),
+        nodes="ab",
+        with_credential="ab",
+        has_tokens=True,
     ),
     "firewall-blocks-the-nodes": _history(_start("a", None, f"{OPEN}:1"), nodes="ab", tried_in=(FIREWALL,)),
     "only-the-token-server-is-down": _history(
