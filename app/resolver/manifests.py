@@ -185,17 +185,20 @@ class Manifests:
             return None
         usable = partial(self._is_usable, location, may_ask=False)
         name = _name(location)
-        found: list[Resolution] = []
-        for one in (name, *self._in_containerd(name)):
-            # The registry's word outranks a name in containerd. But in an air gap, imports take the registry's place.
-            if (self._shares_imports or not found) and (
-                known := await self._resolver.last_known(one, usable, is_here=is_here)
-            ):
-                found.append(known)
-        return max(found, key=lambda one: one.seen_at, default=None)
+        given = await self._resolver.last_known(name, usable, is_here=is_here)
+        in_containerd = self._in_containerd(name, was_named=bool(given or await self._resolver.known(name)))
+        found = [given, *[await self._resolver.last_known(one, usable, is_here=is_here) for one in in_containerd]]
+        return max(filter(None, found), key=lambda one: one.seen_at, default=None)
 
-    def _in_containerd(self, tag: Name) -> list[Name]:
-        return [Name.of_pulled(tag), *([Name.of_imported(tag)] if self._shares_imports else [])]
+    def _in_containerd(self, tag: Name, *, was_named: bool) -> list[Name]:
+        """Return the names under which containerd's images count for a tag.
+
+        Anyone with access to a node can set such a name, so none counts once the registry has resolved the tag. But in
+        an air gap, imports take the registry's place.
+        """
+        if self._shares_imports:
+            return [Name.of_pulled(tag), Name.of_imported(tag)]
+        return [] if was_named else [Name.of_pulled(tag)]
 
     async def is_imported(self, location: ManifestInRegistry) -> bool:
         """Return whether some node has imported an image with this tag, which is not shared."""
@@ -207,7 +210,7 @@ class Manifests:
         An image is complete if `is_here` returns True for it, or if the nodes have all its manifests and blobs. The
         result is the first of these that exists:
 
-        1. The newest known version whose image is complete. Versions that the registry has named come first.
+        1. The newest known version whose image is complete.
         2. A version that the keep list pins as `tag@digest`, preferably a complete one. It comes second because it may
            be old.
         3. The result of `last_known`, which may be None.
@@ -216,12 +219,8 @@ class Manifests:
         seen = []
         if (last := await self.last_known(location, is_here)) is not None:
             given = await self._resolver.known(name, Name.of_former(name), thorough=True)
-            seen = [*given, *await self._resolver.known(*self._in_containerd(name), thorough=True)]
-            seen = (
-                _newest_first([last, *seen])
-                if self._shares_imports or not given
-                else [*_newest_first([last, *given]), *seen]
-            )
+            in_containerd = self._in_containerd(name, was_named=bool(given))
+            seen = _newest_first([last, *given, *await self._resolver.known(*in_containerd, thorough=True)])
         pinned = await self._resolver.known(Name.of_kept(Name.of_deleted(name)), thorough=True)
         versions: dict[Digest | None, Resolution] = {}
         for one in (*seen, *pinned):

@@ -312,7 +312,7 @@ FAULTS = {
         ("access/build.py", "shares_imports=settings.air_gapped", "shares_imports=True"),
     ),
     "name-in-containerd-wins": _fault(
-        11, {"parity", "retag"}, ("resolver/manifests.py", "if self._shares_imports or not given", "if True")
+        11, {"parity", "retag"}, ("resolver/manifests.py", "[] if was_named else ", "")
     ),
     "node-without-egress-accepts-lookups": _fault(
         12,

@@ -124,6 +124,9 @@ EXAMPLES = {
     "image-gets-another-tag-in-containerd": _history(
         _start("a", None, PUBLIC), _start("b", None, f"{OPEN}:1", 4), _step("retag", "b", f"{OPEN}:1", PUBLIC)
     ),
+    "image-takes-the-tag-of-the-only-copy": _history(
+        _start("a", None, PUBLIC, 4), _start("a", None, f"{OPEN}:1", 4), _step("retag", "a", f"{OPEN}:1", PUBLIC)
+    ),
     "import-is-shared-in-an-air-gap": _history(
         OUTAGE, _step("import_image", "a", UNKNOWN_TAG, then=4), _start("b", None, UNKNOWN_TAG), is_air_gapped=True
     ),
