@@ -173,7 +173,8 @@ class World:
         return any(machine.process for machine in self.kept.copies(MODEL))
 
     def _is_file_kept(self) -> bool:
-        is_held = any(machine.process for machine in self.kept.copies(FILE))
+        # On a full disk, `kept.json` may still list a copy that was given up and evicted.
+        is_held = any(machine.process and machine.has(one) for machine, one in self.kept.copies(FILE).items())
         has_list = not any(machine.is_list_empty for machine in self.machines.values())
         return is_held and has_list and self.is_settled and bool(self.kept.agreed(FILE))
 
