@@ -39,6 +39,7 @@ from app.content.keyed_hash import KeyedHash
 from app.content.location import Login as LoginMode
 from app.content.login_pages import is_html
 from app.content.pull_token import PullToken, unwrapped
+from app.content.requester import Requester
 from app.errors import (
     LoginWanted,
     PageInsteadOfToken,
@@ -163,7 +164,7 @@ class Login:
 
 @dataclass(frozen=True, slots=True)
 class LoginState:
-    """The age of the login that a request would reuse, and whether the host has failed at the last attempt."""
+    """The age of the login that a request would reuse, and whether the host has failed at the account's last login."""
 
     age_seconds: float = 0.0
     has_failed: bool = False
@@ -227,6 +228,10 @@ class Tokens:
     def _key_of_secret(self, scope: LoginScope) -> str:
         return self.key(replace(scope, client_credential=unwrapped(scope.client_credential)))
 
+    def _key_of_account(self, scope: LoginScope) -> str:
+        # The pause after a 429 stops the account's logins for all repositories, and for pods too.
+        return self._key_of_secret(replace(scope, repository="", url=replace(scope.url, requester=Requester.NODE)))
+
     def _key_of_latest(self, scope: LoginScope) -> str:
         return f"latest {self._key_of_secret(scope)}"
 
@@ -238,7 +243,7 @@ class Tokens:
     def state(self, scope: LoginScope) -> LoginState:
         """Return the state of the login for `scope`."""
         login = self._remembered(scope)
-        return LoginState(self._clock() - login.began_at if login else 0.0, self._key_of_secret(scope) in self._failed)
+        return LoginState(self._clock() - login.began_at if login else 0.0, self._key_of_account(scope) in self._failed)
 
     def watching(self, scope: LoginScope, send: Send) -> Send:
         """Return a function that sends one operation's requests to a registry, and learns from the responses.
@@ -254,8 +259,9 @@ class Tokens:
             if is_bare and repeated_challenge:
                 return repeated_challenge.pop()
             response = await send(hop)
-            if is_bare and token_server(response) is not None and not scope.url.headers:
-                self._challenges[key] = replace(response, body=None)
+            if token_server(response) is not None:  # This says nothing about a password that was sent along.
+                if is_bare and not scope.url.headers:
+                    self._challenges[key] = replace(response, body=None)
             elif hop.url == scope.url and Credential.from_basic(hop.authorization) is not None:
                 self._note_login(scope, has_failed=response.status == 429)
             return response
@@ -264,9 +270,9 @@ class Tokens:
 
     def _note_login(self, scope: LoginScope, *, has_failed: bool) -> None:
         if has_failed:
-            self._failed[self._key_of_secret(scope)] = None
+            self._failed[self._key_of_account(scope)] = None
         else:
-            self._failed.pop(self._key_of_secret(scope), None)
+            self._failed.pop(self._key_of_account(scope), None)
 
     async def login(
         self, scope: LoginScope, offered: Sequence[Challenge], refused: str | None, attempt: int, budget: RetryBudget

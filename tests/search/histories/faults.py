@@ -311,9 +311,7 @@ FAULTS = {
         ("resolver/manifests.py", "self._shares_imports = shares_imports", "self._shares_imports = True"),
         ("access/build.py", "shares_imports=settings.air_gapped", "shares_imports=True"),
     ),
-    "name-in-containerd-wins": _fault(
-        11, {"parity", "retag"}, ("resolver/manifests.py", "[] if was_named else ", "")
-    ),
+    "name-in-containerd-wins": _fault(11, {"parity", "retag"}, ("resolver/manifests.py", "[] if was_named else ", "")),
     "node-without-egress-accepts-lookups": _fault(
         12,
         {"parity", "drop_egress"},

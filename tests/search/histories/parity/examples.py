@@ -85,6 +85,17 @@ EXAMPLES = {
     "account-is-locked": _history(
         _start("a", "alice", PRIVATE, 4), _step("lock", "alice"), _start("b", "alice", PRIVATE)
     ),
+    "locked-account-sends-its-password": _history(
+        _start("a", "alice", PRIVATE, 4),
+        _step("lock", "alice"),
+        _step("read", "b", "alice", PRIVATE, RED, "local"),
+        _start("b", "alice", PRIVATE),
+    ),
+    "locked-account-tries-another-repository": _history(
+        *(_start("a", "ann", tag, 4) for tag in (PRIVATE, f"{BLUE}:1")),
+        _step("lock", "ann"),
+        *(_start("b", "ann", tag) for tag in (PRIVATE, f"{BLUE}:1")),
+    ),
     "wrong-password-for-a-public-image": _history(_step("expire", "bob"), _start("a", "bob", PUBLIC)),
     "one-manifest-is-blocked": _history(
         _start("a", None, PUBLIC),
