@@ -12,7 +12,7 @@ HEADERS_SECONDS = 20.0
 
 Since version 2.3, containerd falls back to the registry after 30 s without headers, but waits minutes within a body.
 So it gets the headers after this time, even without the first bytes. If they are not known yet because nodes are
-overloaded, it is told to repeat its request. If the download has stalled, it gets an error, so that it falls back.
+overloaded, the node makes it repeat its request. If the download has stalled, it gets an error, so that it falls back.
 """
 
 EXTENDED_SECONDS_MAX = 26.0
