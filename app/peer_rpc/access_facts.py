@@ -33,6 +33,10 @@ from app.swarm.policy import LiveMembers, chunk_hash
 from app.swarm.policy.deadline import RESPONSE_SECONDS, RESPONSE_SECONDS_MIN
 from peerd_gossip import Member
 
+FURTHER_ROUNDS = 3
+"""How often a node asks a few more peers, while none can say that its copy of a digest may be served for the host. A
+peer cannot say that if it has the layer from an import, or from another registry."""
+
 _UNKNOWN_COPY = Report(has_copy=True)
 """Stands in for the report of a peer that advertises a digest, but does not say where its bytes came from."""
 
@@ -84,6 +88,11 @@ class FactsClient(AccessPeers):
         # While upstream responds, a pull must not wait for the same silent peer twice.
         skipped = () if question.is_for_outage else self.peers.ranking.failing()
         found = await self._each((one for one in members if one.name not in skipped), question)
+        for _ in range(FURTHER_ROUNDS):
+            if any(one.is_vouched for one in found.values()) or not (further := self._further(question, members)):
+                break
+            members.update(further)
+            found |= await self._each(further, question)
         silent = set(self.peers.advertising(_texts_of_copies(question))) - found.keys()
         is_unknown = not silent.isdisjoint(members) or len(silent) > ASKED_MAX or bool(silent and not found)
         return reduce(operator.or_, found.values(), _UNKNOWN_COPY if is_unknown else Report())
@@ -136,6 +145,12 @@ class FactsClient(AccessPeers):
         return list(
             dict.fromkeys([*(one for some in best for one in some[:1]), *(one for some in best for one in some)])
         )[:ASKED_MAX]
+
+    def _further(self, question: Question, asked: Collection[Member]) -> list[Member]:
+        """Return a few other peers that have a digest, and know that it is in the scope."""
+        knowing = set(self._knowing(question.scope, content_id(question.key))).difference(asked)
+        having = self.peers.advertising(_advertised([question.key])) if question.key.names_digest else ()
+        return self.peers.best([one for one in having if one in knowing], _topic(question))[:ASKED_MAX]
 
     async def _each(self, members: Iterable[Member], question: Question) -> dict[Member, Report]:
         async def ask(member: Member) -> tuple[Member, Report]:

@@ -138,6 +138,17 @@ EXAMPLES = {
     "image-takes-the-tag-of-the-only-copy": _history(
         _start("a", None, PUBLIC, 4), _start("a", None, f"{OPEN}:1", 4), _step("retag", "a", f"{OPEN}:1", PUBLIC)
     ),
+    "asked-node-has-the-base-from-an-import": replace(
+        _history(
+            _start("a", "alice", PUBLIC, 4),
+            _step("import_image", "c", PUBLIC, then=4),
+            OUTAGE,
+            _start("c", "alice", PUBLIC, 4),
+            nodes="abcd",
+            asks_few=True,
+        ),
+        seed=1001037,
+    ),
     "import-is-shared-in-an-air-gap": _history(
         OUTAGE, _step("import_image", "a", UNKNOWN_TAG, then=4), _start("b", None, UNKNOWN_TAG), is_air_gapped=True
     ),
