@@ -142,6 +142,8 @@ class Parity:
             return
         if pull.from_registry and not self._was_refused_lately(pull, began):
             raise Violation(12, f"{what}, but not all of it from peerd")
+        if upstream.without_egress and pull.wanted.host != HOST:
+            return  # That node has only found out that it cannot reach HOST.
         is_locked = upstream.failed_logins[visit.user] > FAILED_LOGINS_MAX
         if (seconds := time.monotonic() - began) > PULL_SECONDS + BUSY_SECONDS * is_locked:
             raise Violation(12, f"{what}, but only after {seconds:.1f} s")
