@@ -23,6 +23,7 @@ from app.content.digest import Digest
 from app.content.manifest_document import BlobDescriptor
 from app.errors import Unobtainable
 from app.prepare.decompression import for_pipe
+from app.prepare.layers import Unsuitable
 
 DOWNLOADS_MAX = 3
 """How many layers are downloaded at a time, at most. That is containerd's default too."""
@@ -35,6 +36,12 @@ That hides the time until its first byte. An earlier start would take bandwidth 
 
 STARVED_SECONDS_MIN = 0.25
 """Shorter waits for CPU time may be chance, because little has happened when the first layer begins."""
+
+TRIAL_BYTES = 8 << 20
+"""If peerd is short of CPU time before it has stored this many bytes, it leaves the pull to containerd.
+
+Its CPU time then limits the pull, and an ordinary pull needs less. Later, giving up would waste more than it saves.
+"""
 
 READ_BYTES = 256 << 10
 GROWTH_POLL_SECONDS = 0.01
@@ -80,6 +87,7 @@ class ArrivingLayers:
         self._blobs = {layer.blob.digest: _Blob(layer.blob) for layer in layers}
         self._downloads = asyncio.Semaphore(DOWNLOADS_MAX)
         self._cpu_at_start = read_cpu()
+        self._stored_bytes = 0
 
     async def store(self, layers: Sequence[ChainedLayer], lease: str) -> None:
         """Download the layers into containerd's content store, each blob once."""
@@ -110,7 +118,10 @@ class ArrivingLayers:
         async with self._containerd.writer(blob.descriptor, lease) as write:
 
             async def write_and_advance(data: bytes) -> None:
+                if self._stored_bytes < TRIAL_BYTES and self._is_starved():
+                    raise Unsuitable("peerd is short of CPU time")
                 await write(data)
+                self._stored_bytes += len(data)
                 advance(len(data))
 
             blob.file = await self._store.open_ingest(digest)

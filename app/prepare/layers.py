@@ -14,8 +14,9 @@ from app.settings.values import Reserve
 EXPANSION = 3
 """The expected ratio of a snapshot's size to the size of its blob. Manifests do not give the unpacked size."""
 
-PIPELINED_BYTES_MIN = 32 << 20
-"""A pull of fewer bytes is not pipelined: the further calls to containerd would use up most of the gain."""
+PIPELINED_BYTES_MIN = 40 << 20
+"""A pull is not pipelined if no layer has this many bytes. Such a layer takes some tenths of a second, and the further
+CPU time of pipelining would use up the gain."""
 
 PIPELINED_SHARE_MIN = 0.1
 """A pull is not pipelined if no layer has this share of its bytes. containerd itself unpacks one layer while it
@@ -78,7 +79,7 @@ def layers_of(blobs: Sequence[BlobDescriptor], configuration: bytes, here: Platf
 def gains_from_pipelining(blobs: Sequence[BlobDescriptor]) -> bool:
     """Return whether unpacking these layers while they arrive can save a tenth of their pull's time."""
     sizes = [blob.size for blob in blobs]
-    return sum(sizes) >= PIPELINED_BYTES_MIN and max(sizes) >= PIPELINED_SHARE_MIN * sum(sizes)
+    return max(sizes, default=0) >= max(PIPELINED_BYTES_MIN, PIPELINED_SHARE_MIN * sum(sizes))
 
 
 def needed_bytes(layers: Sequence[ChainedLayer]) -> int:

@@ -65,7 +65,8 @@ def test_spare_bytes(disk: DiskSpace, reserve: str, evictable: int, spare: int) 
 
 
 @pytest.mark.parametrize(
-    ("mebibytes", "gains"), [([], False), ([31], False), ([16, 16], True), ([50] * 11, False), ([900, *[9] * 99], True)]
+    ("mebibytes", "gains"),
+    [([], False), ([39] * 4, False), ([40], True), ([50] * 11, False), ([900, *[9] * 99], True)],
 )
 def test_only_a_large_pull_with_a_large_layer_gains_from_pipelining(mebibytes: list[int], gains: bool) -> None:
     assert gains_from_pipelining([BlobDescriptor(LAYER, A, size << 20) for size in mebibytes]) == gains

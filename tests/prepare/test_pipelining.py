@@ -15,6 +15,7 @@ from app.containerd.store.layer_pipe import config_entry
 from app.content.digest import Digest
 from app.doctor.finding import Severity
 from app.doctor.pipelining import check_pipelining
+from app.prepare.layers import PIPELINED_BYTES_MIN
 from app.settings import load_settings
 from tests.containerd.fleet import Machine
 from tests.containerd.holding_proxy import Hold
@@ -37,7 +38,7 @@ from tests.support.registry import PASSWORD, USER
 
 pytestmark = pytest.mark.system
 
-LARGE_BYTES = 34 * MIB
+LARGE_BYTES = PIPELINED_BYTES_MIN + 2 * MIB
 PROGRESS_SECONDS = 6
 LEFT = "goes on without pipelining"
 

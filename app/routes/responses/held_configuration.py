@@ -19,6 +19,7 @@ from app.content.digest import Digest
 from app.content.location import BlobInRegistry
 from app.errors import Unobtainable
 from app.prepare.image_copy import iter_buffers
+from app.prepare.layers import Unsuitable
 from app.prepare.pipelining import Pipelining, ServedManifest
 from app.response_outcome import ClientLeft
 from app.routes.responses.clients import is_containerd
@@ -102,6 +103,6 @@ async def _pass_body(write: Write, message: Message) -> None:
     async for buffer in iter_buffers(message["slice"]):
         try:
             await write(buffer)
-        except ContainerdUnavailable as error:
+        except (ContainerdUnavailable, Unsuitable) as error:
             raise ClientLeft(str(error)) from error
         message["sent"](len(buffer))
