@@ -12,7 +12,6 @@ from dataclasses import dataclass, field
 from functools import partial
 
 from app.cache.open_file import OpenFile
-from app.concurrency.cpu_time import read_cpu
 from app.concurrency.tasks import together
 from app.containerd.store import ContainerdStore
 from app.containerd.store.api import AlreadyExists
@@ -34,14 +33,13 @@ AHEAD_BYTES = 16 << 20
 That hides the time until its first byte. An earlier start would take bandwidth from the layer that is needed first.
 """
 
-STARVED_SECONDS_MIN = 0.25
-"""Shorter waits for CPU time may be chance, because little has happened when the first layer begins."""
-
 TRIAL_BYTES = 8 << 20
 """If peerd is short of CPU time before it has stored this many bytes, it leaves the pull to containerd.
 
 Its CPU time then limits the pull, and an ordinary pull needs less. Later, giving up would waste more than it saves.
 """
+
+SHORT_OF_CPU = "peerd is short of CPU time"
 
 READ_BYTES = 256 << 10
 GROWTH_POLL_SECONDS = 0.01
@@ -64,7 +62,8 @@ class _Blob:
 class ArrivingLayers:
     """A `LayerSource` that downloads `layers` for a pull from `repository`, and labels their blobs as the pull would.
 
-    `on_unpacked` is called with each layer that has got its snapshot.
+    `on_unpacked` is called with each layer that has got its snapshot. `is_starved` returns whether peerd has been short
+    of CPU time during this pull. containerd then decompresses faster.
     """
 
     def __init__(
@@ -77,6 +76,7 @@ class ArrivingLayers:
         repository: SourceRepository,
         download: Download,
         on_unpacked: Callable[[ChainedLayer], None],
+        is_starved: Callable[[], bool],
     ) -> None:
         self._containerd = containerd
         self._store = store
@@ -86,7 +86,7 @@ class ArrivingLayers:
         self._on_unpacked = on_unpacked
         self._blobs = {layer.blob.digest: _Blob(layer.blob) for layer in layers}
         self._downloads = asyncio.Semaphore(DOWNLOADS_MAX)
-        self._cpu_at_start = read_cpu()
+        self._is_starved = is_starved
         self._stored_bytes = 0
 
     async def store(self, layers: Sequence[ChainedLayer], lease: str) -> None:
@@ -119,7 +119,7 @@ class ArrivingLayers:
 
             async def write_and_advance(data: bytes) -> None:
                 if self._stored_bytes < TRIAL_BYTES and self._is_starved():
-                    raise Unsuitable("peerd is short of CPU time")
+                    raise Unsuitable(SHORT_OF_CPU)
                 await write(data)
                 self._stored_bytes += len(data)
                 advance(len(data))
@@ -147,11 +147,6 @@ class ArrivingLayers:
             await self._containerd.label_uncompressed(layer)
             await self._containerd.commit(layer, lease)
         self._on_unpacked(layer)
-
-    def _is_starved(self) -> bool:
-        """Return whether peerd has been short of CPU time during this pull. containerd then decompresses faster."""
-        before, now = self._cpu_at_start, read_cpu()
-        return before is not None and now is not None and now.starved_seconds_since(before) >= STARVED_SECONDS_MIN
 
 
 def _pieces(file: OpenFile, blob: BlobDescriptor, stop: threading.Event, *, decompresses: bool) -> Iterator[bytes]:

@@ -13,6 +13,7 @@ from dataclasses import dataclass
 
 from cachetools import LRUCache
 
+from app.concurrency.cpu_time import CpuReading, read_cpu
 from app.concurrency.tasks import Tasks
 from app.containerd.config import ConfigUnreadable, is_missing, read_config, release_at
 from app.containerd.store import ContainerdStore
@@ -24,7 +25,7 @@ from app.content.location import BlobInRegistry, ManifestInRegistry
 from app.content.manifest_document import DOCUMENT_SIZE_MAX, BlobDescriptor, Platform, children
 from app.content.reference import ImageReference
 from app.errors import PeerdError
-from app.prepare.arriving_layers import ArrivingLayers, Download
+from app.prepare.arriving_layers import SHORT_OF_CPU, ArrivingLayers, Download
 from app.prepare.layers import Unsuitable, gains_from_pipelining, layers_of
 from app.prepare.unpacking import WORK_SECONDS, Unpacker
 from app.pull_tracker.watch import Pulls
@@ -39,15 +40,24 @@ MANIFESTS_MAX = 64
 PULL_SECONDS_MAX = WORK_SECONDS - 300.0
 """After this time, containerd pulls the remaining layers itself, because the lease of the work is about to expire."""
 
+STARVED_SECONDS_MIN = 0.25
+"""Shorter waits for CPU time may be chance, because little has happened when the first layer begins."""
+
 
 @dataclass(frozen=True, slots=True)
 class ServedManifest:
-    """A manifest that containerd has got, and what it lists."""
+    """A manifest that containerd has got, what it lists, and the reading of peerd's CPU time at that moment."""
 
     image: ImageReference
     descriptor: BlobDescriptor
     configuration: BlobDescriptor
     layers: Sequence[BlobDescriptor]
+    cpu: CpuReading | None
+
+    def is_starved(self) -> bool:
+        """Return whether peerd has been short of CPU time since it served the manifest."""
+        before, now = self.cpu, read_cpu()
+        return before is not None and now is not None and now.starved_seconds_since(before) >= STARVED_SECONDS_MIN
 
 
 class Pipelining:
@@ -79,7 +89,7 @@ class Pipelining:
             image = ImageReference(location.registry, location.repository, None, found.digest)
             descriptor = BlobDescriptor(found.media_type, found.digest, len(found.data))
             key = location.registry, location.repository, listed[0].digest
-            self._manifests[key] = ServedManifest(image, descriptor, listed[0], listed[1:])
+            self._manifests[key] = ServedManifest(image, descriptor, listed[0], listed[1:], read_cpu())
 
     def manifest_of(self, location: BlobInRegistry) -> ServedManifest | None:
         """Return the remembered manifest whose configuration is the blob at `location`, if there is one."""
@@ -96,6 +106,8 @@ class Pipelining:
         if self._is_stopped:
             return
         try:
+            if manifest.is_starved():
+                raise Unsuitable(SHORT_OF_CPU)
             layers = layers_of(manifest.layers, configuration, Platform.here())
             # containerd would download and unpack the layers that this image shares with the running pull again.
             for is_done in [self._running[one.chain_id] for one in layers if one.chain_id in self._running]:
@@ -134,6 +146,7 @@ class Pipelining:
             repository=ImageName(image.registry, image.repository, None).source,
             download=download,
             on_unpacked=on_unpacked,
+            is_starved=manifest.is_starved,
         )
         present = await containerd.unpacked(layers)
         for layer in layers[:present]:

@@ -37,7 +37,7 @@ def make_patient() -> None:
     _replace("app.swarm.policy.delays:Delays.is_overloaded", lambda _self: False)
     _replace("app.swarm.failover:_may_fail_over", lambda _content, _demand: False)
     _replace("app.pull_tracker.watch:read_cpu", lambda: None)
-    _replace("app.prepare.arriving_layers:read_cpu", lambda: None)
+    _replace("app.prepare.pipelining:read_cpu", lambda: None)
 
 
 def _replace(name: str, value: object) -> None:
