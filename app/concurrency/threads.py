@@ -22,7 +22,7 @@ DISK_THREADS = 16
 """The size of the `disk` pool. Hashing a file takes one thread, so at most this many files are hashed in parallel."""
 
 HEAP_BLOCK_BYTES_MAX = 4 << 20
-"""Larger blocks get memory of their own. gRPC and protobuf need some blocks of 1 to 2 MiB for each MiB that they send."""
+"""Larger blocks get memory of their own. gRPC and protobuf need blocks of up to 2 MiB for each MiB that they send."""
 
 HEAP_SPARE_BYTES = 16 << 20
 """How much free memory the end of the heap keeps."""
