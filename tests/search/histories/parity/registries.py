@@ -114,12 +114,18 @@ class Registries(Upstream):
         return self.outdated.get(node, self.tags).get(tag)
 
     def contains(self, scope: str, digest: str, user: str | None) -> bool:
-        images = self.images_in(scope, self.rights_of(user, scope))
-        return any(digest in one.parts and digest not in one.foreign for one in images)
+        return self._shows(self.rights_of(user, scope), digest)
 
     def gives(self, scope: str, digest: str, user: str | None) -> bool:
-        is_allowed = self.rights_of(user, scope).is_allowed and digest not in self.blocked
-        return is_allowed and self.contains(scope, digest, user)
+        return self.gives_with(self.rights_of(user, scope), digest)
+
+    def gives_with(self, rights: _Rights, digest: str) -> bool:
+        return rights.is_allowed and digest not in self.blocked and self._shows(rights, digest)
+
+    def _shows(self, rights: _Rights, digest: str) -> bool:
+        return any(
+            digest in one.parts and digest not in one.foreign for one in self.images_in(rights.repository, rights)
+        )
 
     # Responses
 

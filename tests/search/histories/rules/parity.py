@@ -258,7 +258,9 @@ class Parity:
         if not is_in_outage:
             undenied = [one for one in users if not self._has_seen_denied(node, one, scope, began - REPEAT_SECONDS)]
             states = self._states_since(began - VERDICT_SECONDS - REPEAT_SECONDS)
-            if not any(state.gives(scope, digest, one) for state in states for one in undenied):
+            fresh = [(state, state.rights_of(one, scope)) for state in states for one in undenied]
+            # A fresh verdict, like the registry's own token, also covers what was pushed since.
+            if not any(one.gives_with(rights, digest) for state, rights in fresh for one in (state, upstream)):
                 raise Violation(10, f"{got}, which the registry refuses")
         elif not self._is_imported(visit, scope, digest):
             self._check_by_verdicts(visit, users, scope, digest, began, got)
