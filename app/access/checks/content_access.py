@@ -180,22 +180,23 @@ class ContentAccess:
             return await self.authorizer.authorize(*self.requests.file(location))
         except Inconclusive:
             return await self.authorizer.authorize(*self.requests.file(location.plain))
-        except (UpstreamDenied, UpstreamRejected, ContentUnknown):
+        except (UpstreamDenied, UpstreamRejected, ContentUnknown) as error:
             if location.headers:
-                await self._check_plain(location.plain)
+                await self._check_plain(location.plain, is_denied=isinstance(error, UpstreamDenied))
             raise
 
-    async def _check_plain(self, location: FileAtUrl) -> None:
+    async def _check_plain(self, location: FileAtUrl, *, is_denied: bool) -> None:
         """After upstream has denied a request with the client's headers, check the same request without them.
 
         The client may have an older grant for the request without headers, which would still work in an outage. If
         upstream denies that request too, this check revokes the grant.
 
-        The check runs whenever nodes know a version of the file. It also runs for a pod, because local clients with the
-        same credential could use the grant.
+        The check runs whenever nodes know a version of the file, and after each denial of an `Authorization`, whose
+        grant may be too new for gossip. It also runs for a pod, because local clients with the same credential could
+        use the grant.
         """
         request, file = self.requests.file(location)
-        if await file.last_known(request.client) is not None:
+        if (is_denied and location.authorization) or await file.last_known(request.client) is not None:
             await self._blob_finder.resolver.expire(Name.of_url(location.url))
             with suppress(PeerdError):
                 await self.authorizer.authorize(request, file)

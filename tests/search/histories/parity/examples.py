@@ -5,7 +5,7 @@ from typing import Any
 
 from tests.search.histories.history import ALL, History, Step
 from tests.search.histories.parity.catalog import BLUE, FREE, GROUP, OPEN, RED, SERVICES, TEAM_HOST, UNKNOWN_TAG
-from tests.search.histories.versions import FILE, HOST, MODEL
+from tests.search.histories.versions import FILE, HOST, MODEL, repository_of
 
 PUBLIC, MISTAKE, PRIVATE, GROUPED = (f"{repository}:2" for repository in (OPEN, FREE, RED, GROUP))
 
@@ -148,6 +148,14 @@ EXAMPLES = {
             asks_few=True,
         ),
         seed=1001037,
+    ),
+    "token-is-revoked-before-gossip-spreads": _history(
+        _step("make_private", repository_of(FILE)),
+        _step("download", "b", "bob", FILE),
+        _step("revoke", "bob"),
+        _step("download", "a", "bob", FILE, then=9),
+        OUTAGE,
+        _step("download", "b", "bob", FILE),
     ),
     "import-is-shared-in-an-air-gap": _history(
         OUTAGE, _step("import_image", "a", UNKNOWN_TAG, then=4), _start("b", None, UNKNOWN_TAG), is_air_gapped=True
