@@ -140,7 +140,7 @@ class Containerd:
         return {
             Digest.parse(digest): StoredBlob(
                 len(data),
-                frozenset(map(Digest.parse, self._protected(image))),
+                frozenset(map(Digest.parse, self._protected(image) if digest in image.media_types else ())),
                 frozenset(self._sources[digest]),
             )
             for image, _ in self.stored.values()
