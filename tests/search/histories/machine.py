@@ -357,9 +357,9 @@ class Machine:
         return version.by_platform[self.architecture]
 
     def data_file(self, key: str) -> Path:
-        """A file of a gated model has another place."""
-        public, private = _data_files(self.layout.root, key)
-        return private if private is not None and not public.exists() else public
+        """A file of a gated model has another place, and so has a blob about which peers were silent."""
+        usual, *others = _data_files(self.layout.root, key)
+        return next(filter(Path.exists, (usual, *others)), usual)
 
     def has(self, image: Version) -> bool:
         """Whether the cache has all the right bytes, and the descriptions without which a start drops them."""
@@ -389,10 +389,10 @@ def _versions_in(kept: str) -> list[tuple[str, set[str]]]:
 
 
 @cache
-def _data_files(root: Path, key: str) -> tuple[Path, Path | None]:
-    layout, digest = Layout(root), Digest.if_valid(key)
-    private = digest and layout.content(ContentKey.of_private(digest, HUB_HOST)) / "data"
-    return layout.content(ContentKey(key)) / "data", private
+def _data_files(root: Path, key: str) -> list[Path]:
+    digest = Digest.if_valid(key)
+    others = (ContentKey.of_private(digest, HUB_HOST), ContentKey.apart(digest, HOST)) if digest else ()
+    return [Layout(root).content(one) / "data" for one in (ContentKey(key), *others)]
 
 
 @cache
