@@ -63,7 +63,7 @@ FAULTS = {
     "refusal-covers-only-its-headers": _fault(
         2,
         {"revoke", "read_in_pod", "files/data:1"},
-        ("access/checks/content_access.py", "await self._check_plain(location.plain)", "pass"),
+        ("access/checks/content_access.py", "await self._check_plain(location.plain, ", "dict("),
     ),
     "cached-counts-as-open": _fault(
         1,
