@@ -5,6 +5,7 @@ from functools import partial
 
 import pytest
 
+from app.prepare.arriving_layers import SHORT_OF_CPU
 from tests.e2e.cluster import Cluster
 from tests.e2e.installation import ALL_AT_ONCE, TAINT, Installation
 from tests.e2e.pods import Pod, spec
@@ -28,8 +29,10 @@ def test_large_private_image_is_pipelined_on_a_new_node(
             (pull,) = cluster.wait_until(
                 partial(complete_pulls, peerd, node.name, image.name), f"{node.name} has recorded the pull"
             )
-            assert pull["pipelined"] == is_pipelined
             pod = peerd.pods()[node.name]["metadata"]["name"]
+            if is_pipelined and SHORT_OF_CPU in cluster.shell(f"kubectl -n peerd-ns logs {pod}"):
+                pytest.skip("this machine is so busy that peerd has rightly left the pull to containerd")
+            assert pull["pipelined"] == is_pipelined
             doctor = cluster.shell(f"kubectl -n peerd-ns exec {pod} -- peerd doctor || true")
             assert f"pipelining: {'on' if is_pipelined else 'off'}: " in doctor
         assert "pipelined: " in peerd.run("pulls --cluster large")
