@@ -541,6 +541,8 @@ class Registries:
         Raises UpstreamDenied with the registry's own challenge even if another host denied the request, because the
         client can log in only at the registry.
         """
+        if scope.login.is_new:
+            budget.ask_anew()
         hop = Hop(scope.url, self._tokens.first_authorization(scope))
         log_in = LogIns(self._tokens, self._guard, budget, first=scope.url.origin, scope=scope)
         send = self._tokens.watching(scope, send)

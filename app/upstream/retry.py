@@ -12,7 +12,8 @@ redirects. It pauses only within its first 10 s. Its worst cases are:
 * Timeout: no retry. The timeout is 30 s for a short request. For the response headers of a transfer it is 5 s, and
   grows to 10 s and 20 s after timeouts.
 * 503, or 429 with `Retry-After`: about 11 requests in 10 s.
-* 429 without `Retry-After`: 5 requests in 2 s.
+* 429 without `Retry-After`: 5 requests in 2 s. While the 429s last, only an operation that needs a current verdict,
+  such as the first of a pull, still sends one request.
 * Untrusted certificate: no retry, and further requests fail at once for 10 s.
 * 404, or 401 if the client sent no credential: no retry, and the same request fails at once for 2 s. A 404 is not
   remembered for content on the operator's keep list.
@@ -258,6 +259,15 @@ class RetryBudget:
     _deadline: float
     _quick_retries: int
     _pauses: int = 0
+    _asks_anew: bool = False
+    _limited: set[Hashable] = field(default_factory=set)
+
+    def ask_anew(self) -> None:
+        """Ignore the pauses after the 429s of other operations, unless the host has asked for them with `Retry-After`.
+
+        The host may have recovered, and its denial must not go unheard because of a pause that is only a guess.
+        """
+        self._asks_anew = True
 
     async def send(self, hop: Hop, send: Send) -> UpstreamResponse:
         """Send a request to `hop` with `send`, and return the response. Retry it as far as the budget allows.
@@ -272,7 +282,7 @@ class RetryBudget:
         pauses = self._policy.breakers.pauses
         while True:
             pause = pauses.get(hop.quota)
-            if pause is not None and pause.until > self._policy.clock():
+            if pause is not None and self._applies(pause, hop):
                 await self._wait_for(pause, hop)
                 continue
             async with AsyncExitStack() as probing:
@@ -284,6 +294,10 @@ class RetryBudget:
                         continue
                 if (response := await self._send_once(hop, send)) is not None:
                     return response
+
+    def _applies(self, pause: HostPause, hop: Hop) -> bool:
+        is_guess = not pause.has_retry_after and pause.error is None and hop.quota not in self._limited
+        return pause.until > self._policy.clock() and not (is_guess and self._asks_anew)
 
     async def _send_once(self, hop: Hop, send: Send) -> UpstreamResponse | None:
         """Send the request once, and return the response, or None if the caller should repeat the request.
@@ -304,6 +318,7 @@ class RetryBudget:
                 raise
         else:
             if response.status == 429:
+                self._limited.add(hop.quota)
                 breakers.limited(hop.quota, retry_after_seconds(response.headers))
                 return None
             breakers.pauses.pop(hop.quota, None)
