@@ -230,9 +230,18 @@ class Authorizer:
             if (version := await self._known(request, lookup, fresh, "peer")) is not None:
                 return version
         identities = list(request.identities)
-        if fresh or not self.policy.asks_anonymously_first or self.facts.of(request.scope).denies(PUBLIC):
+        if fresh or not self._asks_anonymously_first(request):
             identities.sort(key=lambda one: (one not in fresh, one == ANONYMOUS))
         return await self._ask_in_turn(request, lookup, identities)
+
+    def _asks_anonymously_first(self, request: AccessRequest[Any]) -> bool:
+        """Return whether the repository may be public, or asking costs nothing.
+
+        A login with a password begins with an anonymous request anyway, whose success must not count for the password.
+        """
+        known = self.facts.of(request.scope)
+        is_free = request.begins_pull and any(one.wants_password for one in known.verdicts(PUBLIC))
+        return self.policy.asks_anonymously_first and (is_free or not known.denies(PUBLIC))
 
     async def _ask_in_turn(
         self, request: AccessRequest[T], lookup: UpstreamLookup[T], identities: list[Identity]

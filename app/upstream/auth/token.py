@@ -74,7 +74,7 @@ THIS_PROCESS = secrets.token_hex()
 # Without a pull token, the client's pulls cannot be told apart, so a new pull could otherwise use the token long after
 # the password was revoked.
 _PASSWORD_TOKEN_SECONDS_MAX = 60.0
-# How long a registry's request for a token is remembered. Each pull logs in anew, and need not be told again where.
+# How long a registry's challenge is remembered. Each pull logs in anew, and need not be told again where.
 _CHALLENGE_SECONDS = 60.0
 # containerd logs in twice in a pull: for the tag, and for the content. The second pull token takes over the first one's
 # login, if it is not older than this.
@@ -249,20 +249,24 @@ class Tokens:
         """Return a function that sends one operation's requests to a registry, and learns from the responses.
 
         If the registry has just asked for a token, the first request without `Authorization` gets that response again
-        without being sent.
+        without being sent. If it has asked for a password, that applies only to a new login with the node credential.
         """
         key = self._key_of_challenge(scope)
-        repeated_challenge = [] if scope.url.headers else list(filter(None, [self._challenges.get(key)]))
+        last = None if scope.url.headers else self._challenges.get(key)
+        is_node_login = scope.login.is_new and not scope.client_only
+        repeated_challenge = [last] if last is not None and (token_server(last) or is_node_login) else []
 
         async def watched(hop: Hop) -> UpstreamResponse:
             is_bare = hop.url == scope.url and hop.authorization is None
             if is_bare and repeated_challenge:
                 return repeated_challenge.pop()
             response = await send(hop)
-            if token_server(response) is not None:  # This says nothing about a password that was sent along.
-                if is_bare and not scope.url.headers:
+            if is_bare and not scope.url.headers:
+                self._challenges.pop(key, None)
+                if response.status == 401:
                     self._challenges[key] = replace(response, body=None)
-            elif hop.url == scope.url and Credential.from_basic(hop.authorization) is not None:
+            # A challenge for a token says nothing about a password that was sent along.
+            if hop.url == scope.url and Credential.from_basic(hop.authorization) and token_server(response) is None:
                 self._note_login(scope, has_failed=response.status == 429)
             return response
 

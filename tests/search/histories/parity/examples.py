@@ -131,6 +131,27 @@ EXAMPLES = {
     "registry-hides-the-image-from-the-node-credential": replace(
         _history(_start("a", "alice", PRIVATE), with_credential="a", has_tokens=False), refusal=404
     ),
+    "repository-is-made-private-during-a-rate-limit": _history(
+        _start("a", None, MISTAKE, 4),
+        _step("outage", "429"),
+        *(_start("a", None, MISTAKE) for _ in range(4)),
+        _step("make_private", FREE),
+        _step("outage", None),
+        _step("start_pod_by_digest", "a", None, MISTAKE),
+    ),
+    "repository-with-passwords-is-made-public-again": replace(
+        _history(
+            _step("start_pods_at_once", None, MISTAKE),
+            _step("make_private", FREE),
+            _start("a", None, MISTAKE),
+            _step("make_public", FREE, then=1),
+            _start("b", None, MISTAKE),
+            _step("renew_password"),
+            with_credential="abc",
+            has_tokens=False,
+        ),
+        refusal=404,
+    ),
     "debug-build-is-imported": _history(_start("a", None, PUBLIC, 4), _step("import_image", "b", PUBLIC)),
     "image-gets-another-tag-in-containerd": _history(
         _start("a", None, PUBLIC), _start("b", None, f"{OPEN}:1", 4), _step("retag", "b", f"{OPEN}:1", PUBLIC)
