@@ -343,7 +343,6 @@ async def _build(
         store=store,
         access=access_control.access,
         skipped=access_control.skipped,
-        pipelining=preparing.pipelining,
         prefetcher=core.reader.prefetcher,
         hubs=hubs,
         operations=operations,
@@ -371,9 +370,7 @@ async def _build(
     seen_by_pods = None
     if access_control.pod_access is not None:
         fast_path = FastPath(core.reader, transfers, metrics)
-        seen_by_pods = replace(
-            node, access=access_control.pod_access, skipped=None, pipelining=None, fast_path=fast_path
-        )
+        seen_by_pods = replace(node, access=access_control.pod_access, skipped=None, fast_path=fast_path)
     return node, seen_by_pods, cluster.listener(core, access_control, hubs, threads, calls)
 
 

@@ -18,7 +18,7 @@ from app.api.routers import hub, routers
 from app.assembly import running
 from app.cache.layout import Layout
 from app.cache.ownership import CacheRefused, is_owned
-from app.concurrency.threads import tune_heap
+from app.concurrency.threads import share_heap
 from app.errors import PeerdError
 from app.from_settings import check_options
 from app.kubernetes.reporting import reporting
@@ -44,7 +44,7 @@ def serve(settings: Settings, environ: dict[str, str] | None = None) -> int:
         log.warning(message)
     set_soft_limit()
     if "MALLOC_ARENA_MAX" not in (environ or {}):
-        tune_heap()
+        share_heap()
     failures: list[BaseException] = []
     try:
         with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:

@@ -32,7 +32,6 @@ BENCHMARKS = {
     "cloud": "one node and a registry that limits each connection",
     "containerd": "a rolling update through peerd, compared with pulls from the registry",
     "small_image": "the pull of a small image, on the first node and from a peer",
-    "large_image": "pipelined pulls of large images, on the first node and from a peer",
     "busy_node": "a pull on a node whose other pods use all its CPU time",
     "spegel": "pulls without a mirror, with Spegel and with peerd; needs --spegel",
     "shared_link": "a pull on a link that 16 pods fill with their downloads",
@@ -66,7 +65,6 @@ COMPARING = (
     "crowds",
     "cloud",
     "small_image",
-    "large_image",
     "busy_node",
     "shared_link",
     "pull_cpu",
@@ -77,8 +75,6 @@ COMPARING = (
     "dataplane",
 )
 """The benchmarks that take `--against`."""
-
-WITH_SPEGEL = ("spegel", "large_image")
 
 SECONDS_MAX = 5400
 
@@ -91,7 +87,7 @@ def main() -> int:
     parser.add_argument("names", nargs="*", choices=[*BENCHMARKS, []], help="benchmarks to run (default: all)")
     parser.add_argument("--list", action="store_true", help="list the benchmarks")
     parser.add_argument("--against", help=f"a release or a program, for {', '.join(COMPARING)}; not in the tables")
-    parser.add_argument("--spegel", type=Path, metavar="PATH", help=f"Spegel's program, for {', '.join(WITH_SPEGEL)}")
+    parser.add_argument("--spegel", type=Path, metavar="PATH", help="Spegel's program, for the benchmark spegel")
     arguments = parser.parse_args()
     if arguments.list:
         for name, summary in BENCHMARKS.items():
@@ -102,7 +98,7 @@ def main() -> int:
         print(f"== {name}: {BENCHMARKS[name]}", flush=True)
         began, ticks = time.monotonic(), processors.ticks()
         against = ["--against", arguments.against] if arguments.against and name in COMPARING else []
-        spegel = ["--spegel", str(arguments.spegel.resolve())] if arguments.spegel and name in WITH_SPEGEL else []
+        spegel = ["--spegel", str(arguments.spegel.resolve())] if arguments.spegel and name == "spegel" else []
         output, code = run([f"bench.{name}", *OPTIONS.get(name, ()), *against, *spegel])
         shares = processors.since(ticks)
         withheld = f"the host withheld {100 * shares.kept_back / shares.busy:.0f} %"

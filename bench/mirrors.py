@@ -5,7 +5,7 @@ import os
 import statistics
 import tempfile
 import time
-from collections.abc import Callable, Collection, Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext
 from dataclasses import dataclass
@@ -16,10 +16,10 @@ from typing import NamedTuple
 
 from bench.servers import cpu_seconds
 from tests.containerd.daemon import Containerd
-from tests.containerd.fleet import PIPELINED, REGISTRY_NAME, Fleet, RegistryHost, running_fleet, running_registry_host
+from tests.containerd.fleet import REGISTRY_NAME, Fleet, RegistryHost, running_fleet, running_registry_host
 from tests.containerd.kubelet import pull_image
 from tests.containerd.network import Host, network
-from tests.containerd.releases import Programs, containerd_2
+from tests.containerd.releases import containerd_2
 from tests.support.commands import output_of
 from tests.support.oci import OciImage
 from tests.support.program import Program
@@ -117,21 +117,12 @@ def median(pulls: Sequence[Pull]) -> Pull:
 
 
 @contextmanager
-def with_peerd(
-    count: int,
-    registry_port: int,
-    *,
-    program: Path | None = None,
-    containerd: Callable[[], Programs] = containerd_2,
-    pipelined: Collection[str] = PIPELINED,
-) -> Iterator[Cluster]:
+def with_peerd(count: int, registry_port: int, *, program: Path | None = None) -> Iterator[Cluster]:
     """Run machines with peerd within this block. `program` is that of another version."""
-    new = partial(Containerd, programs=containerd())
+    containerd = partial(Containerd, programs=containerd_2())
     with (
         tempfile.TemporaryDirectory(prefix="peerd-bench-") as folder,
-        running_fleet(
-            Path(folder), count, containerd=new, pipelined=pipelined, peerd=program, registry_port=registry_port
-        ) as fleet,
+        running_fleet(Path(folder), count, containerd=containerd, peerd=program, registry_port=registry_port) as fleet,
     ):
         yield Cluster(
             fleet.registry, [Machine(one.host, one.containerd, one.node.program) for one in fleet.machines], fleet
@@ -139,20 +130,16 @@ def with_peerd(
 
 
 @contextmanager
-def without_mirror(
-    count: int, registry_port: int, *, containerd: Callable[[], Programs] = containerd_2
-) -> Iterator[Cluster]:
+def without_mirror(count: int, registry_port: int) -> Iterator[Cluster]:
     """Run machines that pull from the registry within this block."""
-    with _bare_machines(count, registry_port, containerd(), has_spegel=False) as cluster:
+    with _bare_machines(count, registry_port, has_spegel=False) as cluster:
         yield cluster
 
 
 @contextmanager
-def with_spegel(
-    count: int, registry_port: int, *, program: Path, containerd: Callable[[], Programs] = containerd_2
-) -> Iterator[Cluster]:
+def with_spegel(count: int, registry_port: int, *, program: Path) -> Iterator[Cluster]:
     """Run two or more machines with Spegel within this block. Its options for pulls have their defaults."""
-    with _bare_machines(count, registry_port, containerd(), has_spegel=True) as cluster, ExitStack() as stack:
+    with _bare_machines(count, registry_port, has_spegel=True) as cluster, ExitStack() as stack:
         first, second, *_ = cluster.machines
         machines, spegels = [], []
         for machine in cluster.machines:
@@ -173,7 +160,7 @@ def spegel_version(program: Path) -> str:
 
 
 @contextmanager
-def _bare_machines(count: int, registry_port: int, programs: Programs, *, has_spegel: bool) -> Iterator[Cluster]:
+def _bare_machines(count: int, registry_port: int, *, has_spegel: bool) -> Iterator[Cluster]:
     """Run a registry and machines that have only containerd. With `has_spegel`, containerd asks Spegel's port first."""
     with ExitStack() as stack:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="peerd-bench-")))
@@ -189,7 +176,7 @@ def _bare_machines(count: int, registry_port: int, programs: Programs, *, has_sp
                 lines += ["dial_timeout = '200ms'"]
             (hosts_dir / REGISTRY_NAME).mkdir(parents=True)
             (hosts_dir / REGISTRY_NAME / "hosts.toml").write_text("\n".join(lines))
-            containerd = Containerd(host, hosts_dir, programs=programs)
+            containerd = Containerd(host, hosts_dir, programs=containerd_2())
             stack.callback(containerd.close)
             containerd.start()
             machines.append(Machine(host, containerd, None))

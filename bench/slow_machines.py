@@ -7,7 +7,7 @@ content was written earlier, and read more often, than the limit explains.
 import shlex
 import tempfile
 import time
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
@@ -16,9 +16,9 @@ from typing import NamedTuple
 
 from bench.throttled_disk import Disk, Traffic, throttled_disk
 from tests.containerd.daemon import Containerd
-from tests.containerd.fleet import PIPELINED, Fleet, Machine, running_fleet
+from tests.containerd.fleet import Fleet, Machine, running_fleet
 from tests.containerd.network import Host
-from tests.containerd.releases import Programs, containerd_2
+from tests.containerd.releases import containerd_2
 from tests.support.memory_limit import MemoryGroup, memory_group, proactively_reclaimed_pages
 
 MIB = 1 << 20
@@ -103,14 +103,7 @@ class World:
 
 @contextmanager
 def new_world(
-    program: str | Path,
-    hardware: Hardware,
-    *,
-    count: int = 1,
-    has_peer: bool = False,
-    discards: bool = False,
-    programs: Callable[[], Programs] = containerd_2,
-    pipelined: Collection[str] = PIPELINED,
+    program: str | Path, hardware: Hardware, *, count: int = 1, has_peer: bool = False, discards: bool = False
 ) -> Iterator[World]:
     """Run `count` machines with this hardware, and one more without limits if `has_peer`. Raises Missing.
 
@@ -130,14 +123,12 @@ def new_world(
         def containerd(host: Host, mirrors: Path) -> Containerd:
             disk = disks.get(mirrors.parent.name)
             images = "discard_unpacked_layers = true" if disk and discards else ""
-            return Containerd(host, mirrors, programs=programs(), images=images, parent=disk.root if disk else None)
+            return Containerd(host, mirrors, programs=containerd_2(), images=images, parent=disk.root if disk else None)
 
         options = ("--cache-size", str(hardware.disk_size // 2), "--hub", f"hf={HUB_URL}")
         own = {name: ("--cache-dir", str(disk.root / "cache")) for name, disk in disks.items()}
         peerd = _launcher(folder, str(program), groups)
-        fleet = running_fleet(
-            folder, count + int(has_peer), *options, own=own, containerd=containerd, pipelined=pipelined, peerd=peerd
-        )
+        fleet = running_fleet(folder, count + int(has_peer), *options, own=own, containerd=containerd, peerd=peerd)
         yield World(stack.enter_context(fleet), list(disks.values()), list(groups.values()))
 
 

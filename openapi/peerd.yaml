@@ -1172,7 +1172,6 @@ paths:
                     state: complete
                     error: null
                     before_peerd: false
-                    pipelined: false
                     started_at: "2025-06-01T09:23:45Z"
                     seconds: 6.4
                     last_byte_seconds: 5.1
@@ -2966,7 +2965,6 @@ components:
             did afterwards, because it has no connection to it, or the pull was for another of its namespaces.
         error: { type: [string, "null"], description: "The last error that the node gave containerd, unless the pull completed; it names no image." }
         before_peerd: { type: boolean, description: Whether it began before peerd ran on this node. }
-        pipelined: { type: boolean, default: false, description: Whether containerd has unpacked a layer while it arrived. }
         started_at: { type: string, format: date-time, description: "By its node's clock, in UTC." }
         seconds: { type: number, minimum: 0, description: "Until containerd had the image; otherwise until now, or until its last request ended." }
         last_byte_seconds:

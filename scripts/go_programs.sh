@@ -8,7 +8,7 @@ cache=${XDG_CACHE_HOME:-$HOME/.cache}/peerd-tests
 
 packages() {
     case $1 in
-        containerd | optimized-containerd)
+        containerd)
             version=v2.4.3
             module=github.com/containerd/containerd/v2/cmd
             echo "$module/containerd@$version $module/ctr@$version $module/containerd-shim-runc-v2@$version"
@@ -36,11 +36,7 @@ build() {
             ;;
     esac
     # Without inlining and debug information, and with rarer garbage collections, the compiler needs 40 % less time.
-    compiler='all=-l -dwarf=false'
-    case $GOBIN in
-        */optimized-containerd-*) compiler='all=-dwarf=false' ;;
-    esac
-    GOGC=400 CGO_ENABLED=0 go install -modcacherw -gcflags="$compiler" -ldflags='-s -w' "$@"
+    GOGC=400 CGO_ENABLED=0 go install -modcacherw -gcflags='all=-l -dwarf=false' -ldflags='-s -w' "$@"
 }
 
 install() {

@@ -169,7 +169,6 @@ def _document(pull: Pull, node: str, name: str | None) -> models.Pull:
         state=pull.state,
         error=pull.error,
         before_peerd=pull.is_before_peerd,
-        pipelined=pull.is_pipelined,
         started_at=datetime.fromtimestamp(pull.began_at, UTC),
         seconds=round(pull.seconds, 3),
         last_byte_seconds=None if pull.last_byte_seconds is None else round(pull.last_byte_seconds, 3),

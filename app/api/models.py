@@ -691,7 +691,6 @@ class Pull(BaseModel):
         ),
     ]
     before_peerd: Annotated[bool, Field(description="Whether it began before peerd ran on this node.")]
-    pipelined: Annotated[bool, Field(description="Whether containerd has unpacked a layer while it arrived.")] = False
     started_at: Annotated[AwareDatetime, Field(description="By its node's clock, in UTC.")]
     seconds: Annotated[
         float,

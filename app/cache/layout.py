@@ -7,7 +7,6 @@ A change to one of these files needs a step in `app.migrations` (docs/developmen
         lock                        locked by the node that owns the folder (`ownership`)
         readers                     locked by a node that has handed the folder over and still reads from it
         handover                    socket where the next process takes over the node (`app/server/handover.py`)
-        layer.pipe                  exists for a moment when containerd begins to read a layer (`layer_pipe.py`)
         life                        the node's last incarnation number in the cluster (`app/swarm/joining.py`)
         v2/contents/<aa>/<id>/      one entry; id: SHA-256 of its content key, aa: the first two digits of id
             meta.json               size, digest and so on; replaced atomically; its last line is a CRC-32

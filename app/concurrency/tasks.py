@@ -52,19 +52,6 @@ class Tasks:
             await asyncio.wait(self._tasks)
 
 
-async def together(*work: Coroutine[Any, Any, None]) -> None:
-    """Run coroutines concurrently. The first error cancels the others, and is raised without an ExceptionGroup."""
-    tasks = [asyncio.create_task(one, name="together") for one in work]
-    try:
-        done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_EXCEPTION)
-    finally:
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
-    for task in done:
-        task.result()
-
-
 async def _restarting(loop: Callable[[], Awaitable[None]], name: str) -> None:
     while True:
         try:

@@ -21,13 +21,7 @@ Result = TypeVar("Result")
 DISK_THREADS = 16
 """The size of the `disk` pool. Hashing a file takes one thread, so at most this many files are hashed in parallel."""
 
-HEAP_BLOCK_BYTES_MAX = 4 << 20
-"""Larger blocks get memory of their own. gRPC and protobuf need blocks of up to 2 MiB for each MiB that they send."""
-
-HEAP_SPARE_BYTES = 16 << 20
-"""How much free memory the end of the heap keeps."""
-
-_M_TRIM_THRESHOLD, _M_MMAP_THRESHOLD, _M_ARENA_MAX = -1, -3, -8
+_M_ARENA_MAX = -8
 
 
 class Threads:
@@ -56,16 +50,11 @@ class Threads:
         return await asyncio.get_running_loop().run_in_executor(self._disk, function, *args)
 
 
-def tune_heap() -> None:
-    """Let all future threads allocate from one heap, which reuses the memory of large buffers (mallopt(3)).
+def share_heap() -> None:
+    """Let all future threads allocate from one heap (mallopt(3)).
 
     glibc creates up to eight heaps per processor, and each keeps the memory that its threads once needed. Separate
     heaps would hardly reduce lock contention here, because most allocations happen under Python's global lock.
-
-    By default, glibc also returns the buffers of each write to containerd to the kernel. The page faults of the next
-    write then cost more than the write itself.
     """
     if (mallopt := getattr(ctypes.CDLL(None), "mallopt", None)) is not None:  # musl has none, and only one heap.
         mallopt(_M_ARENA_MAX, 1)
-        mallopt(_M_MMAP_THRESHOLD, HEAP_BLOCK_BYTES_MAX)
-        mallopt(_M_TRIM_THRESHOLD, HEAP_SPARE_BYTES)

@@ -24,7 +24,7 @@ import codecs
 import os
 import re
 import tomllib
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -188,7 +188,6 @@ class ContainerdConfig:
             containerd 1.x, where an imported section replaces the whole section instead of adding to it.
         is_joined: whether containerd treats several folders in `config_path` as a single path (`joined_path`).
         flushes_layers: whether a pull syncs each unpacked layer to disk before it continues.
-        snapshotters: the snapshotters that the files name anywhere, for example for one runtime.
         imports: the files that `config.toml` imports, directly or not.
         overrides: the imported file that decides a setting, whatever `config.toml` says. The keys are `config_path`,
             `mirrors`, `configs`, and the headers in `ignored`.
@@ -204,7 +203,6 @@ class ContainerdConfig:
     drop_ins: Path | None = None
     is_joined: bool = False
     flushes_layers: bool = False
-    snapshotters: frozenset[str] = field(default=frozenset(), compare=False)
     imports: tuple[Path, ...] = ()
     overrides: Mapping[str, Path] = field(default_factory=dict)
     is_reported: bool = False
@@ -281,24 +279,12 @@ def read_config(
         passwords=tuple(host for host in configs if any(_table(_table(configs, host), "auth").values())),
         ignored=tuple(ignored),
         flushes_layers=bool(images.get("image_pull_with_sync_fs")),
-        snapshotters=frozenset(_snapshotters_in(documents)),
         drop_ins=_drop_ins(path, documents[0]) if is_modern else None,
         is_joined=len(folders) > 1 and _uses_transfer_service(images, running),
         imports=tuple(imports),
         overrides={setting: file for setting, file in deciding.items() if file != main},
         is_reported=reported is not None,
     )
-
-
-def _snapshotters_in(value: object) -> Iterator[str]:
-    """Yield the value of each setting `snapshotter`, at any depth of TOML's tables and arrays."""
-    if isinstance(value, dict):
-        if isinstance(name := value.get("snapshotter"), str) and name:
-            yield name
-        value = list(value.values())
-    if isinstance(value, list):
-        for inner in value:
-            yield from _snapshotters_in(inner)
 
 
 def _folders_in(config_path: object) -> tuple[Path, ...]:

@@ -26,7 +26,6 @@ from app.doctor.finding import Finding, Severity, counted, failed, ok, warning
 from app.doctor.helm_advice import HelmRelease, worded
 from app.doctor.mirroring import advise_igzip, check_logins, examine_mirroring, observe_mirroring
 from app.doctor.overlaybd import check_overlaybd
-from app.doctor.pipelining import check_pipelining
 from app.errors import PeerdError
 from app.http1 import Connection, NotHttp, TlsHangUp, ask
 from app.peer_rpc.calls import LOAD
@@ -116,8 +115,6 @@ def _checks(
         yield check_certificate(settings.tls, settings.node_name, now)
     yield check_clock(now)
     yield check_disk(settings, status.cache if status else None)
-    if mirroring.containerd.version is not None:
-        yield check_pipelining(settings)
     yield from advise_igzip(mirroring.containerd, is_installed=shutil.which("igzip") is not None)
 
 

@@ -1,8 +1,6 @@
 """Prepares images: makes containerd unpack new versions of this node's images before the kubelet pulls them.
 
 docs/rolling-updates.md is the manual. `app.keep` uses the same `Unpacker` for list entries with `unpack`.
-`pipelining` uses it too, with another source of bytes, to unpack the layers of a running pull while they arrive
-(docs/spec/pipelined-pulls.md). The theory below is about prepared images.
 
 Theory of operation
 ===================
@@ -46,10 +44,8 @@ The modules
 -----------
 
     which images   `next_versions` sends and receives notices. `own_pulls` advertises the progress of local pulls.
-    the work       `preparer` runs a task for each version, and `pipelining` for a pull. `unpacking` manages the
-                   snapshots and leases for both.
-    the bytes      `copied_layers` and `image_copy` get them from other nodes, for a version. `arriving_layers` gets
-                   them as the pull would, and passes them through `decompression`.
+    the work       `preparer` runs a task for each version, `unpacking` manages the snapshots and leases, and
+                   `image_copy` gets the bytes from other nodes.
     decisions      `layers` says what is unpacked and whether it fits. `idle_scheduler` says when work may run.
     protocol       `formats` has the advertisements.
 """

@@ -21,7 +21,6 @@ from app.peer_rpc.nodes import OtherNodes
 from app.prepare.image_copy import PeerImages
 from app.prepare.next_versions import NextVersions
 from app.prepare.own_pulls import OwnPulls
-from app.prepare.pipelining import Pipelining
 from app.prepare.preparer import Preparer
 from app.prepare.unpacking import Unpacker
 from app.pull_tracker.watch import Pulls
@@ -32,7 +31,7 @@ SLOW_INTERVALS = 5
 
 
 class Preparing:
-    """The part of a node that unpacks images before they are pulled, or while their layers arrive.
+    """The part of a node that unpacks images before they are pulled.
 
     Create this object before `store` starts, so that the object sees every change of containerd's images. `has_clients`
     returns whether clients of this node are downloading.
@@ -81,8 +80,6 @@ class Preparing:
             pulling_since=lambda: own_pulls.since,
             on_written=pulls.prepared,
         )
-        pulls.follow_work(lambda at_work: None if at_work else self.unpacker.pulls_ended())
-        self.pipelining = Pipelining(settings, store, self.unpacker, pulls)
         pause_seconds_max = settings.keep_interval * SLOW_INTERVALS
         self.preparer = Preparer(versions, self.unpacker, advertisements, pause_seconds_max=pause_seconds_max, rng=rng)
 
@@ -97,8 +94,7 @@ class Preparing:
         ]
 
     def start(self, tasks: Tasks) -> None:
-        """Start the tasks that pipeline pulls, prepare images and manage their containerd leases, until `tasks` end."""
-        tasks.create_task(self.pipelining.run(), name="pipelined pulls")
+        """Start the tasks that prepare images and manage their containerd leases, until `tasks` end."""
         tasks.create_task(self.unpacker.inherit(), name="inherited leases")
         tasks.keep_running(self.unpacker.run, name="leases of snapshots")
         if self._is_enabled:

@@ -11,7 +11,7 @@ from contextlib import aclosing
 from dataclasses import dataclass, replace
 
 from app.access.checks.content_access import ContentAccess
-from app.cache.open_file import OpenFile, Slice
+from app.cache.open_file import Slice
 from app.content.byte_range import ByteRange
 from app.content.digest import Digest
 from app.content.location import BlobInRegistry, ManifestInRegistry
@@ -165,8 +165,13 @@ class ImageCopy:
             span = ByteRange(position, await self.received_beyond(blob, position))
             async with aclosing(self._slices(blob, span)) as slices:
                 async for file_slice in slices:
-                    async for buffer in iter_buffers(file_slice):
-                        yield buffer
+                    for start in range(0, file_slice.count, _BUFFER_BYTES):
+                        buffer = replace(
+                            file_slice,
+                            offset=file_slice.offset + start,
+                            count=min(_BUFFER_BYTES, file_slice.count - start),
+                        )
+                        yield await asyncio.to_thread(buffer.read)
             position = span.stop
 
     async def _slices(self, blob: BlobDescriptor, span: ByteRange) -> AsyncGenerator[Slice, None]:
@@ -184,14 +189,6 @@ class ImageCopy:
         ):
             async for file_slice in slices:
                 yield file_slice
-
-
-async def iter_buffers(file_slice: Slice) -> AsyncGenerator[bytes, None]:
-    """Yield the bytes of a slice in buffers that fit into one request to containerd. Raises OSError."""
-    for start in range(0, file_slice.count, _BUFFER_BYTES):
-        count = min(_BUFFER_BYTES, file_slice.count - start)
-        part = replace(file_slice, offset=file_slice.offset + start, count=count)
-        yield await asyncio.to_thread(part.read) if isinstance(part.file, OpenFile) else part.read()
 
 
 def _wrong_size(blob: BlobDescriptor) -> Unsuitable:

@@ -1,4 +1,4 @@
-"""Decides what containerd would unpack for an image, whether that fits, and whether to pipeline it. No I/O."""
+"""Decides what containerd would unpack for an image, and whether its disk has room for that. It does no I/O."""
 
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -13,14 +13,6 @@ from app.settings.values import Reserve
 
 EXPANSION = 3
 """The expected ratio of a snapshot's size to the size of its blob. Manifests do not give the unpacked size."""
-
-PIPELINED_BYTES_MIN = 40 << 20
-"""A pull is not pipelined if no layer has this many bytes. Such a layer takes some tenths of a second, and the further
-CPU time of pipelining would use up the gain."""
-
-PIPELINED_SHARE_MIN = 0.1
-"""A pull is not pipelined if no layer has this share of its bytes. containerd itself unpacks one layer while it
-downloads the next, so pipelining saves about the time of one layer."""
 
 _LAYER_TYPES = frozenset(
     {
@@ -74,12 +66,6 @@ def layers_of(blobs: Sequence[BlobDescriptor], configuration: bytes, here: Platf
         chain_id = diff_id if parent is None else Digest.of(f"{parent} {diff_id}".encode())
         layers.append(ChainedLayer(blob, diff_id, chain_id, parent))
     return layers
-
-
-def gains_from_pipelining(blobs: Sequence[BlobDescriptor]) -> bool:
-    """Return whether unpacking these layers while they arrive can save a tenth of their pull's time."""
-    sizes = [blob.size for blob in blobs]
-    return max(sizes, default=0) >= max(PIPELINED_BYTES_MIN, PIPELINED_SHARE_MIN * sum(sizes))
 
 
 def needed_bytes(layers: Sequence[ChainedLayer]) -> int:

@@ -1,4 +1,4 @@
-"""Has containerd unpack images before or during a pull, and protects their snapshots from garbage collection.
+"""Has containerd unpack images before a pull, and protects their snapshots from garbage collection.
 
 A pull skips each layer whose snapshot exists. No image is created, so the kubelet still pulls, and access is checked
 as for any other pull. A containerd lease protects the snapshots. The lease protects the blobs too, so that containerd
@@ -12,18 +12,17 @@ import logging
 import math
 import os
 import time
-from collections.abc import Callable, Coroutine, Sequence
-from contextlib import nullcontext, suppress
+from collections.abc import AsyncIterator, Callable, Coroutine, Sequence
+from contextlib import aclosing, nullcontext
 from dataclasses import dataclass, field
 from functools import partial
 from itertools import takewhile
 from pathlib import Path
-from typing import Any, Protocol
+from typing import Any
 
 from app.cache.capacity import MARGIN, WATCH_SECONDS_MAX, DiskCapacity, DiskSpace
 from app.cache.chunk_cache import ChunkCache
 from app.cache.layout import Layout
-from app.concurrency.tasks import together
 from app.containerd.config import ConfigUnreadable, is_missing, read_config, release_at
 from app.containerd.store.api import ContainerdUnavailable
 from app.containerd.store.snapshots import SNAPSHOTTER, ChainedLayer, Snapshots, new_lease_id
@@ -31,7 +30,6 @@ from app.content.image_walk import ImageWalk
 from app.content.manifest_document import DOCUMENT_SIZE_MAX, BlobDescriptor, NotAnImage, Platform, children
 from app.content.reference import ImageReference
 from app.errors import DigestMismatch, PeerdError, Unobtainable
-from app.prepare.copied_layers import CopiedLayers
 from app.prepare.formats import needs_links
 from app.prepare.idle_scheduler import IdleScheduler
 from app.prepare.image_copy import ImageCopy, PeerImages
@@ -62,16 +60,8 @@ ABORTED_SECONDS = 1.0
 containerd may still complete that call, so an immediate deletion could come before the lease exists.
 """
 
-LEFT_TO_PULL_SECONDS = 60.0
-"""For how long, at most, peerd protects the layers that it has unpacked for a pull. The pull needs a moment to find
-them, but that moment includes writes to a disk that may be busy."""
-
-DROP_SECONDS = 10.0
-"""How long a pull waits for containerd to delete a layer that peerd has not finished for it."""
-
-ROOM_SECONDS = 0.2
-"""The time between two measurements of the disk while a pull's layers are unpacked, which may be far larger than
-expected."""
+COMMIT_SECONDS = 10.0
+"""How long cancelled work waits to learn whether containerd has stored a layer of which it has got every byte."""
 
 TAKEN_OVER_AT_ONCE = 4
 
@@ -86,16 +76,6 @@ class UnpackTarget:
 
     name: str
     is_kept: bool
-
-
-class LayerSource(Protocol):
-    """Brings layers into containerd. What it creates there belongs to the containerd lease `lease`."""
-
-    async def store(self, layers: Sequence[ChainedLayer], lease: str) -> None:
-        """Write the blobs of the layers to containerd's content store."""
-
-    async def unpack(self, layer: ChainedLayer, lease: str, *, flushes: bool) -> None:
-        """Create the snapshot of a layer. This is called for each layer in turn, while `store` runs."""
 
 
 class _DiskShort(Unobtainable):
@@ -186,9 +166,7 @@ class Unpacker:
         self._is_pulled = is_pulled
         self._has_clients = has_clients
         self._on_written = on_written
-        self.connect = partial(Snapshots, settings.containerd_socket, settings.containerd_namespace, pulling_since)
-        self._is_pull_waiting = False
-        self._left_to_pulls: list[str] = []
+        self._connect = partial(Snapshots, settings.containerd_socket, settings.containerd_namespace, pulling_since)
         self._folder = settings.containerd_content_dir
         self._plans: dict[UnpackTarget, _UnpackPlan] = {}
         self.losses = 0  # How often the snapshots of an image were given up, so that `holds` may have become False.
@@ -238,7 +216,7 @@ class Unpacker:
         if not self._obsolete:
             return
         try:
-            async with self._taking_over, self.connect() as containerd:
+            async with self._taking_over, self._connect() as containerd:
                 await self._find_folder(containerd)
                 plan = await _plan_of(ImageCopy(self._peer_images, image), image)
                 # Take the lease first, or the snapshots could be deleted right after the check.
@@ -267,10 +245,10 @@ class Unpacker:
             )
 
         await self._has_inherited.wait()
-        async with self._one_kept_image if target.is_kept else nullcontext(), self.connect() as containerd:
+        async with self._one_kept_image if target.is_kept else nullcontext(), self._connect() as containerd:
             await self._find_folder(containerd)
             scheduler = IdleScheduler(
-                partial(self._is_pulling, containerd),
+                containerd.is_pulling,
                 publish,
                 lambda: self._has_clients() or bool(self._advertisements.nodes(pulled_by) - {self._advertisements.me}),
             )
@@ -302,14 +280,14 @@ class Unpacker:
 
         async def is_pulling() -> bool:
             await self._check_room()
-            return await self._is_pulling(containerd)
+            return await containerd.is_pulling()
 
         download = partial(scheduler.run, partial(self._download, containerd, copy, plan), downloads=True)
-        extract = partial(scheduler.run, partial(self._extract_copy, containerd, copy, target, plan), downloads=False)
+        extract = partial(scheduler.run, partial(self._extract, containerd, copy, target, plan), downloads=False)
         scheduler.is_pulling = is_pulling
         try:
             if copy.is_following:
-                await together(download(), extract())
+                await _together(download(), extract())
             else:
                 # Download all layers first. No pull will bring a missing layer, so each attempt would unpack the layers
                 # below it in vain.
@@ -337,67 +315,64 @@ class Unpacker:
             await copy.download(layer.blob)
         copy.end_downloads()
 
-    async def _extract_copy(
-        self, containerd: Snapshots, copy: ImageCopy, target: UnpackTarget, plan: _UnpackPlan
-    ) -> None:
-        await self._missing(containerd, plan)
+    async def _extract(self, containerd: Snapshots, copy: ImageCopy, target: UnpackTarget, plan: _UnpackPlan) -> None:
+        """Write each missing layer to containerd while it arrives, and unpack it while the next layers are written.
+
+        containerd's own pulls overlap these steps in the same way.
+        """
+        layers = await self._missing(containerd, plan)
         # Kept images are in no hurry, so their layers are always flushed to disk. A prepared image is flushed only if
         # pulls are, because each extra flush would put it further behind the first pull.
         flushes = target.is_kept or await asyncio.to_thread(_pulls_flush, self._settings)
-        source = CopiedLayers(containerd, copy, self._one_layer, self._on_written)
+        stored = asyncio.Semaphore(0)
         work = await self._lease(containerd, WORK_SECONDS)
+
+        async def store() -> None:
+            for layer in layers:
+                await self._store(containerd, copy, layer.blob, work)
+                stored.release()
+
+        async def unpack() -> None:
+            for layer in layers:
+                await stored.acquire()
+                async with self._one_layer:
+                    await containerd.unpack(layer, work, flushes=flushes)
+                plan.missing.remove(layer)
+
         try:
-            await _extract(source, plan, work, flushes=flushes)
+            await _together(store(), unpack())
         finally:
             self._discard(work)
 
-    # For a running pull
+    async def _store(self, containerd: Snapshots, copy: ImageCopy, blob: BlobDescriptor, lease: str) -> None:
+        # Wait for the download even if containerd has the blob, perhaps from another repository. Only the download
+        # shows that the blob is a part of this repository.
+        await copy.received_beyond(blob, 0)
+        is_sent = False
 
-    async def unpack_for_pull(
-        self, containerd: Snapshots, image: ImageReference, layers: list[ChainedLayer], source: LayerSource
-    ) -> None:
-        """Unpack the layers for a pull that waits meanwhile, and protect them until that pull has ended.
+        async def sent(buffers: AsyncIterator[bytes]) -> AsyncIterator[bytes]:
+            nonlocal is_sent
+            async for buffer in buffers:
+                yield buffer
+            is_sent = True
 
-        All other unpacking pauses. After a PeerdError or a cancellation, only the finished layers remain.
-        """
-        await self._find_folder(containerd)
-        plan = _UnpackPlan(image, layers)
-        await self._missing(containerd, plan)
-        flushes = await asyncio.to_thread(_pulls_flush, self._settings)
-        work = await self._lease(containerd, WORK_SECONDS)
-        self._is_pull_waiting = True
+        async def write() -> None:
+            async with aclosing(copy.iter_bytes(blob)) as buffers:
+                if await containerd.write(blob, sent(buffers), lease):
+                    self._on_written(blob)
+
+        writing = asyncio.create_task(write(), name="write a layer")
         try:
-            await self._while_there_is_room(_extract(source, plan, work, flushes=flushes))
-            self._leave_to_pull(work)
-        except BaseException:
-            await self._drop_unfinished(containerd, plan, work)
-            raise
+            await asyncio.shield(writing)
         finally:
-            self._is_pull_waiting = False
-
-    def pulls_ended(self) -> None:
-        """Record that containerd runs no pull, so that the layers of `unpack_for_pull` need no more protection."""
-        while self._left_to_pulls:
-            if (lease := self._left_to_pulls.pop()) in self._obsolete:
-                self._discard(lease)
-
-    def _leave_to_pull(self, lease: str) -> None:
-        self._left_to_pulls.append(lease)
-        self._discard(lease, LEFT_TO_PULL_SECONDS)
-
-    async def _drop_unfinished(self, containerd: Snapshots, plan: _UnpackPlan, work: str) -> None:
-        """Delete the unfinished blobs and snapshots of the lease `work` now, because the pull needs their space."""
-        try:
-            with suppress(ContainerdUnavailable, TimeoutError):
-                async with asyncio.timeout(DROP_SECONDS):
-                    with suppress(ContainerdUnavailable):  # A full disk may refuse a new lease.
-                        self._leave_to_pull(await self._lease(containerd, LEASE_SECONDS, plan.layers))
-                    await containerd.release(work)
-        finally:
-            self._discard(work)
-
-    async def _is_pulling(self, containerd: Snapshots) -> bool:
-        return self._is_pull_waiting or await containerd.is_pulling()
+            # A pull cancels this work, but containerd still commits a layer that is sent. That pull then uses the
+            # layer, which must count as prepared.
+            try:
+                if is_sent:
+                    await asyncio.wait([writing], timeout=COMMIT_SECONDS)
+            finally:
+                writing.cancel()
+                await asyncio.gather(writing, return_exceptions=True)
 
     # The disk
 
@@ -434,18 +409,6 @@ class Unpacker:
         if (await self._capacity()).spare < 0:
             raise _DiskShort
 
-    async def _while_there_is_room(self, work: Coroutine[Any, Any, None]) -> None:
-        """Run `work`. If the disk falls to its reserve meanwhile, cancel it and raise `_DiskShort`."""
-        task = asyncio.create_task(work, name="unpacking")
-        try:
-            while not task.done():
-                await self._check_room()
-                await asyncio.wait([task], timeout=ROOM_SECONDS)
-        finally:
-            task.cancel()
-            await asyncio.gather(task, return_exceptions=True)
-        task.result()
-
     async def _missing(self, containerd: Snapshots, plan: _UnpackPlan, needs_bytes: int = 0) -> list[ChainedLayer]:
         """Return the layers that have no snapshot yet, and check that the disk has room for them.
 
@@ -473,7 +436,7 @@ class Unpacker:
         They are deleted INHERITED_SECONDS after `end_take_overs` is called, or earlier if the disk is short of space.
         """
         try:
-            async with self.connect() as containerd:
+            async with self._connect() as containerd:
                 leases = await containerd.leases(self._settings.node_name)
             for lease in leases:
                 self._discard(lease, math.inf)
@@ -491,7 +454,7 @@ class Unpacker:
         while True:
             await self._has_leases.wait()
             try:
-                async with self.connect() as containerd:
+                async with self._connect() as containerd:
                     while self._image_leases or self._obsolete or self._stopped:
                         await self._tend(containerd)
                     self._has_leases.clear()
@@ -522,7 +485,7 @@ class Unpacker:
             self._stop(dispensable)
             return
         # Deleting snapshots would block a pull, so the deletion waits for the pull's end unless the disk is short.
-        if due and (is_short or not await self._is_pulling(containerd)):
+        if due and (is_short or not await containerd.is_pulling()):
             await containerd.release(due[0])
             del self._obsolete[due[0]]
         elif image_lease := self._next_to_renew(now):
@@ -598,17 +561,17 @@ async def _plan_of(copy: ImageCopy, image: ImageReference) -> _UnpackPlan:
     return _UnpackPlan(image, layers_of(blobs, await copy.configuration(configuration), Platform.here()))
 
 
-async def _extract(source: LayerSource, plan: _UnpackPlan, lease: str, *, flushes: bool) -> None:
-    """Store the missing layers in containerd, and unpack them meanwhile, from the lowest layer up."""
-    layers = list(plan.missing)
-
-    async def unpack() -> None:
-        for layer in layers:
-            await source.unpack(layer, lease, flushes=flushes)
-            plan.missing.remove(layer)
-
-    if layers:
-        await together(source.store(layers, lease), unpack())
+async def _together(*work: Coroutine[Any, Any, None]) -> None:
+    """Run coroutines concurrently. The first error cancels the others, and is raised without an ExceptionGroup."""
+    tasks = [asyncio.create_task(one, name="unpacking") for one in work]
+    try:
+        done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_EXCEPTION)
+    finally:
+        for task in tasks:
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)
+    for task in done:
+        task.result()
 
 
 def _pulls_flush(settings: Settings) -> bool:

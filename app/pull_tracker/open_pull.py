@@ -103,7 +103,6 @@ class OpenPull:
         was_declined: whether the last request ended with an error, so that containerd has fallen back to another host.
         away_seconds: the total time from each error response to containerd's next request to this node.
         has_had_lease: whether the pull was ever seen with a lease in the containerd namespace that the node watches.
-        is_pipelined: whether containerd has unpacked one of the `blobs` while it arrived.
         gone_at: when the pull was found to be silent for too long; None while it counts as active.
         own_blobs: the `blobs` that were requested while this was the only open pull of its repository.
         entries: the cache entries from which the pull's blobs are sent. The references are weak, because a strong
@@ -124,7 +123,6 @@ class OpenPull:
     away_seconds: float = 0.0
     written_at: float = 0.0
     has_had_lease: bool = False
-    is_pipelined: bool = False
     gone_at: float | None = None
     requests: set[ContainerdRequest] = field(default_factory=set)
     blobs: set[Digest] = field(default_factory=set)

@@ -60,7 +60,6 @@ class Pull:
             that the pull waited for it.
         is_before_peerd: whether the pull began before the node was ready.
         is_excluded: whether `--share-filter` excludes the image.
-        is_pipelined: whether containerd has unpacked a layer while it arrived (`app.prepare.pipelining`).
         snapshotter: the lazy snapshotter that is responsible for fetching some layers, if any.
     """
 
@@ -77,5 +76,4 @@ class Pull:
     waited_seconds: float = 0.0
     is_before_peerd: bool = False
     is_excluded: bool = False
-    is_pipelined: bool = False
     snapshotter: str | None = None

@@ -12,7 +12,6 @@ from typing import NamedTuple
 from cachetools import LRUCache
 
 from app.containerd.store.pulls import PullActivity, StoredImage, StoredName
-from app.content.digest import Digest
 from app.content.location import BlobInRegistry, ManifestInRegistry
 from app.content.reference import split_image
 from app.pull_tracker.open_pull import BLOBS_MAX, STALLED_SECONDS, ContainerdRequest, OpenPull, longest_wait
@@ -136,11 +135,6 @@ class Tracker:
             pull.error = error or pull.error
             pull.was_declined = error is not None
 
-    def pipelined(self, layer: Digest) -> None:
-        """Record that containerd has unpacked a layer while it arrived, for the pulls that have requested it."""
-        for pull in self._open:
-            pull.is_pipelined |= layer in pull.blobs
-
     def read(self, size: int, now: float) -> None:
         """Record that a client other than containerd reads a blob or file of `size` bytes.
 
@@ -217,7 +211,6 @@ class Tracker:
             bytes=total,
             is_before_peerd=not has_seen_start and self._since <= began_at < self._ready_at,
             is_excluded=image.is_excluded,
-            is_pipelined=seen is not None and seen.is_pipelined,
             snapshotter=lazy[0].snapshotter if lazy else None,
         )
         # The time of a snapshot does not tell how long its download took.
@@ -271,7 +264,6 @@ class Tracker:
             began_at=pull.began_at,
             seconds=max(0.0, until - pull.began_at),
             bytes=self.served_bytes.so_far(pull.blobs),
-            is_pipelined=pull.is_pipelined,
         )
         if state != "running":
             return _with_times(record, pull, self.served_bytes.last_sent_at(pull.blobs), None)

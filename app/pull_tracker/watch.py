@@ -170,10 +170,6 @@ class Pulls:
         """Record that the node has written a layer to containerd, to be unpacked before a pull needs it."""
         self.served_bytes.prepared(layer.digest, layer.size, time.time())
 
-    def pipelined(self, layer: BlobDescriptor) -> None:
-        """Record that containerd has unpacked a layer while it arrived."""
-        self._tracker.pipelined(layer.digest)
-
     def _listed(self, images: Sequence[StoredImage], listed_at: float) -> None:
         self._tracker.listed(images, listed_at, time.time())
         if self._tracker.is_busy:
@@ -230,7 +226,6 @@ def _log(pull: Pull) -> None:
     waited_for = " ".join(filter(None, pull.waited_for or ())) or None
     remarks = [
         ", ".join(f"{count} bytes {source}" for source, count in counts.items() if count),
-        "pipelined" if pull.is_pipelined else None,
         pull.error,
         "it began before peerd ran" if pull.is_before_peerd else None,
         f"waited {pull.waited_seconds:.1f} s for {waited_for}" if waited_for else None,

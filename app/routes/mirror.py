@@ -47,7 +47,6 @@ from app.routes.challenges import REGISTRY, can_log_in_here, challenges_for
 from app.routes.error_responses import API_VERSION, oci_error
 from app.routes.node import NodeServices, node_of
 from app.routes.responses import clients, conditions
-from app.routes.responses.held_configuration import held_if_pipelined
 from app.routes.responses.http_range import parse_range
 from app.routes.responses.mirror_timeout import MirrorTimeout
 from app.routes.responses.sending import CACHE_STATUS, FoundContent
@@ -124,8 +123,6 @@ async def get_manifest(
     headers |= {"Content-Type": found.media_type, "Content-Length": str(len(found.data))}
     if request.method == "HEAD":
         return Response(headers=headers)
-    if node.pipelining is not None and pull_request is not None:
-        node.pipelining.manifest_served(location, found)
     return _ManifestResponse(node, found, headers)
 
 
@@ -207,10 +204,7 @@ async def get_blob(
         node.pulls.read(size)
         node.fast_path.remember(request, content)
     requested = parse_range(range_) if conditions.if_range_holds(if_range, etag, None) else None
-    response = await content.respond(requested, request.scope, time.monotonic() - began)
-    same_client = partial(get_blob, request, name=name, ns=ns, oci_namespace=oci_namespace, authorization=authorization)
-    get_layer = partial(same_client, range_=None, if_range=None, if_none_match=None, if_match=None)
-    return held_if_pipelined(node.pipelining, request, location, response, get_layer)
+    return await content.respond(requested, request.scope, time.monotonic() - began)
 
 
 async def _for_containerd(request: Request, found: Found, location: BlobInRegistry) -> Found:

@@ -22,7 +22,6 @@ from app.observability.recent_errors import RecentErrors
 from app.observability.savings import SavingsCounter
 from app.observability.transfers import Transfers
 from app.observability.upstream_copies import UpstreamDownloads
-from app.prepare.pipelining import Pipelining
 from app.pull_tracker.watch import Pulls
 from app.routes.responses.fast_path import FastPath
 from app.routes.responses.mirror_timeout import MirrorTimeout
@@ -43,7 +42,6 @@ class NodeServices:
     Attributes:
         skipped: checks the layers that containerd skips in a pull because it already has them, by asking the registry
             whether they belong to the pulled repository. None if this check is not needed, and for requests from pods.
-        pipelining: None for requests from pods.
         gossip: None if the node runs alone.
         containerd_asked_at: the Unix time of containerd's last request for an image; None if there was none since the
             start.
@@ -54,7 +52,6 @@ class NodeServices:
     store: ContainerdStore
     access: ContentAccess
     skipped: SkippedParts | None
-    pipelining: Pipelining | None
     prefetcher: Prefetcher
     hubs: Mapping[str, Hub]
     operations: Operations

@@ -128,9 +128,7 @@ async def test_totals_and_pulls_are_read_and_written_without_private_names(tmp_p
             )
         ]
     assert json.loads(read_whole(tmp_path / "v2/totals.json")) == TOTALS | {"delivered": 120}
-    assert json.loads(read_whole(tmp_path / "v2/pulls.json")) == PULLS | {
-        "pulls": [PULL | {"image": "", "is_pipelined": False}]
-    }
+    assert json.loads(read_whole(tmp_path / "v2/pulls.json")) == PULLS | {"pulls": [PULL | {"image": ""}]}
 
 
 async def test_files_that_cannot_be_used_cost_only_their_figures(

@@ -6,7 +6,7 @@ import signal
 import subprocess
 import tempfile
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
@@ -92,10 +92,6 @@ class Containerd:
         """
         disabled = [_NRI_PLUGIN, _OPT_PLUGIN] if cri else [_NRI_PLUGIN, _OPT_PLUGIN, _CRI_PLUGIN]
         self.config.write_text(_CONFIG.format(version=version, folder=self.folder, disabled=disabled) + cri)
-
-    def add_to_config(self, lines: Sequence[str]) -> None:
-        """Append to `config.toml`."""
-        self.config.write_text("\n".join([self.config.read_text(), *lines, ""]))
 
     def config_without_files(self) -> Path:
         """A copy of `config.toml` whose content folder is missing, as in a pod that does not mount it.

@@ -6,7 +6,6 @@ All other options have their defaults.
 """
 
 import json
-import os
 import subprocess
 import time
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
@@ -16,7 +15,6 @@ from functools import partial
 from pathlib import Path
 
 from app.cache.layout import DATA_FILE, Layout
-from app.containerd.store.layer_pipe import config_entry
 from app.content.digest import Digest
 from app.content.key import ContentKey
 from tests.containerd.daemon import CALL_SECONDS_MAX, Containerd
@@ -28,10 +26,6 @@ from tests.support.oci import OciImage
 from tests.support.program import Program
 from tests.support.registry import PASSWORD, USER, Registry, running_registry
 from tests.support.wire import Wire
-
-NAMES = "abcdefgh"
-PIPELINED = NAMES if os.environ.get("PEERD_TEST_PIPELINED") == "1" else ""
-"""The machines whose containerd has the entry for pipelined pulls, unless a test chooses them."""
 
 REGISTRY_NAME = "registry.test"
 REGISTRY_PORT = 5000
@@ -206,7 +200,6 @@ def running_fleet(
     with_password: bool = False,
     own: Mapping[str, Sequence[str]] | None = None,
     by_api: Collection[str] = (),
-    pipelined: Collection[str] = PIPELINED,
     containerd: Callable[[Host, Path], Containerd] = Containerd,
     etc_hosts: Path | None = None,
     peerd: Path | None = None,
@@ -215,9 +208,9 @@ def running_fleet(
     """Run the machines a, b, … within this block. Yields when each node sees all others alive.
 
     `options` are for all nodes, and `own` has options of single nodes. Nodes in `by_api` read containerd's blobs only
-    through its API. The containerd of machines in `pipelined` has the entry for pipelined pulls. `containerd` creates
-    the containerd for a host and its folder of mirror files. `etc_hosts` as in `Host`. `peerd` is the program of
-    another version. Machines reach the registry at `registry_port` of its host, where the caller may run a relay.
+    through its API. `containerd` creates the containerd for a host and its folder of mirror files. `etc_hosts` as in
+    `Host`. `peerd` is the program of another version. Machines reach the registry at `registry_port` of its host, where
+    the caller may run a relay.
     """
     with ExitStack() as stack:
         net = stack.enter_context(network())
@@ -225,7 +218,8 @@ def running_fleet(
             running_registry_host(folder / "registry", net.host(100), with_password=with_password)
         )
         hosts = {
-            name: replace(net.host(number), etc_hosts=etc_hosts) for number, name in enumerate(NAMES[:count], start=1)
+            name: replace(net.host(number), etc_hosts=etc_hosts)
+            for number, name in enumerate("abcdefgh"[:count], start=1)
         }
         tls_options = certificates(folder / "certs", hosts)
         join = ("--join", f"{hosts['a'].address}:5002")
@@ -241,7 +235,6 @@ def running_fleet(
                         f"http://{registry.host.address}:{registry_port}",
                         node_options,
                         by_api=name in by_api,
-                        is_pipelined=name in pipelined,
                         new_containerd=containerd,
                         peerd=peerd,
                     )
@@ -277,7 +270,6 @@ def _machine(
     options: Sequence[str],
     *,
     by_api: bool,
-    is_pipelined: bool,
     new_containerd: Callable[[Host, Path], Containerd],
     peerd: Path | None,
 ) -> Iterator[Machine]:
@@ -289,11 +281,6 @@ def _machine(
     with ExitStack() as stack:
         containerd = new_containerd(host, mirrors)
         stack.callback(containerd.close)
-        if is_pipelined:
-            cache_dir = (
-                Path(options[options.index("--cache-dir") + 1]) if "--cache-dir" in options else folder / "cache"
-            )
-            containerd.add_to_config(config_entry(cache_dir))
         config = containerd.config_without_files() if by_api else containerd.config
         containerd.start()
         command = (

@@ -61,11 +61,6 @@ def containerd_2() -> Programs:
     return Programs.find(f"{folder_of('containerd')}:{os.environ['PATH']}")
 
 
-def optimized_containerd_2() -> Programs:
-    """The same with a daemon that is as fast as that of the release, and takes longer to build."""
-    return Programs.find(f"{folder_of('optimized-containerd')}:{containerd_2().path}")
-
-
 def with_releases(*releases: Callable[[], Programs]) -> pytest.MarkDecorator:
     """Runs a test that depends on the fixture `programs` with each of these releases."""
     return pytest.mark.parametrize("programs", releases, ids=lambda one: one.__name__.replace("_", " "), indirect=True)

@@ -85,7 +85,6 @@ def report(**faults: Any) -> list[str]:
             check_certificate=Mock(return_value=CERTIFICATE),
             ctypes=Mock(**{"CDLL.return_value.adjtimex.return_value": given("adjtimex", 0)}),
             shutil=Mock(wraps=shutil, which=Mock(return_value=given("igzip", "/usr/bin/igzip"))),
-            check_pipelining=Mock(return_value=ok("pipelining", "on")),
             check_overlaybd=Mock(return_value=None),
             observe_mirroring=Mock(return_value=replace(MIRRORING, **faults)),
         ),

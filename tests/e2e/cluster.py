@@ -98,12 +98,12 @@ class Cluster:
         return {taint["key"] for taint in self.get(f"node {node.name}")["spec"].get("taints", [])}
 
     @contextmanager
-    def new_node(self, taint: str, preloaded: Sequence[Path] = (), containerd: str = "") -> Iterator[Node]:
+    def new_node(self, taint: str, preloaded: Sequence[Path] = ()) -> Iterator[Node]:
         """Add an empty node within this block, and then delete it as an autoscaler would."""
         host = self._network.host(next(self._numbers))
         if self._blocks_pod_network:
             _pod_blocking_rule("add", host)
-        node = Node(host, self.folder, self._control, taint=taint, preloaded=preloaded, containerd=containerd)
+        node = Node(host, self.folder, self._control, taint=taint, preloaded=preloaded)
         try:
             self._wait_until_ready(node)
             yield node

@@ -36,20 +36,10 @@ cni.bin_dirs = ["{plugins}"]
 
 
 class Node:
-    """A node that boots at once. It registers with `taint`, and has the images in the archives `preloaded`.
-
-    `containerd` is appended to containerd's configuration.
-    """
+    """A node that boots at once. It registers with `taint`, and has the images in the archives `preloaded`."""
 
     def __init__(
-        self,
-        host: Host,
-        parent: Path,
-        control: ControlPlane,
-        *,
-        taint: str = "",
-        preloaded: Sequence[Path] = (),
-        containerd: str = "",
+        self, host: Host, parent: Path, control: ControlPlane, *, taint: str = "", preloaded: Sequence[Path] = ()
     ) -> None:
         number = host.address.rpartition(".")[2]
         self.name = f"node-{number}"
@@ -58,7 +48,7 @@ class Node:
         output_of(host.command("ip", "route", "add", SERVICES, "via", control.host.address))
         output_of(control.host.command("ip", "route", "add", pods, "via", host.address))
         folder = parent / self.name
-        write_files(folder / "etc", _configuration(control, pods, containerd))
+        write_files(folder / "etc", _configuration(control, pods))
         shutil.copy(Path(__file__).with_name("credential_provider.sh"), folder / "etc" / _PROVIDERS / "plugin")
         for archive in preloaded:
             (folder / archive.name).symlink_to(archive)
@@ -110,7 +100,7 @@ class Node:
         return int(Path(f"/proc/{self.program.pid}/task/{self.program.pid}/children").read_text())
 
 
-def _configuration(control: ControlPlane, pods: str, containerd: str) -> dict[str, str]:
+def _configuration(control: ControlPlane, pods: str) -> dict[str, str]:
     """The node's files in /etc."""
     addresses = {"type": "host-local", "ranges": [[{"subnet": pods}]], "routes": [{"dst": "0.0.0.0/0"}]}
     bridge = {"type": "bridge", "isGateway": True, "ipam": addresses}
@@ -131,7 +121,7 @@ def _configuration(control: ControlPlane, pods: str, containerd: str) -> dict[st
         "hosts": "127.0.0.1 localhost\n",
         "resolv.conf": f"nameserver {control.host.address}\n",
         "cni/net.d/pods.conflist": json.dumps({"cniVersion": "1.0.0", "name": "pods", "plugins": [bridge]}),
-        "containerd/config.toml": _CONTAINERD.format(pause=PAUSE, plugins=network_plugins()) + containerd,
+        "containerd/config.toml": _CONTAINERD.format(pause=PAUSE, plugins=network_plugins()),
         f"{_PROVIDERS}/config.json": configuration(entry("gcr.io")),
         "kubelet.json": json.dumps(kubelet),
     }

@@ -24,7 +24,6 @@ BLOCKS = {
 NOT_VALUES = {
     "docs/configuration.md 1",
     "docs/platforms.md 3",
-    "docs/large-images.md 1",
     "docs/models.md 2",
     "docs/models.md 3",
     "docs/files.md 3",

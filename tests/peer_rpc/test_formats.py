@@ -64,7 +64,6 @@ PULL = {
     "state": "complete",
     "error": "error",
     "before_peerd": False,
-    "pipelined": True,
     "started_at": "2026-01-02T00:00:00Z",
     "seconds": 2.5,
     "last_byte_seconds": 1.5,

@@ -1,15 +1,12 @@
-"""What nodes say about prepared images, and containerd's entry (docs/development/design.md, Formats)."""
+"""What nodes say about prepared images (docs/development/design.md, Formats)."""
 
 import platform
-from pathlib import Path
 
 import pytest
 
-from app.containerd.store.layer_pipe import config_entry
 from app.content.digest import Digest
 from app.content.reference import ImageReference
 from app.prepare import formats
-from tests.prepare.manual import ENTRIES
 
 DIGEST = f"sha256:{'a' * 64}"
 MIB = 1 << 20
@@ -30,7 +27,3 @@ def test_advertisements_about_prepared_images(monkeypatch: pytest.MonkeyPatch) -
 def test_steps_in_which_a_pull_is_published() -> None:
     assert formats.steps_of(40 * MIB) == [16 * MIB, 32 * MIB, 40 * MIB]
     assert formats.steps_of(1024 * MIB) == [*range(32 * MIB + 1, 1024 * MIB, 32 * MIB + 1), 1024 * MIB]
-
-
-def test_the_manual_has_the_entry_that_peerd_needs() -> None:
-    assert [tuple(entry.splitlines()) for entry in ENTRIES] == [config_entry(Path("/var/lib/peerd"))] * 3

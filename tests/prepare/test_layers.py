@@ -8,7 +8,7 @@ import pytest
 from app.cache.capacity import DiskSpace
 from app.content.digest import Digest
 from app.content.manifest_document import BlobDescriptor, Platform
-from app.prepare.layers import Unsuitable, capacity_for_snapshots, gains_from_pipelining, layers_of
+from app.prepare.layers import Unsuitable, capacity_for_snapshots, layers_of
 from app.settings.values import Reserve
 from tests.support.oci import LAYER
 
@@ -62,11 +62,3 @@ def test_an_unsuitable_image_has_a_reason(blobs: list[BlobDescriptor], text: byt
 )
 def test_spare_bytes(disk: DiskSpace, reserve: str, evictable: int, spare: int) -> None:
     assert capacity_for_snapshots(disk, Reserve.parse(reserve), evictable=evictable).spare == spare
-
-
-@pytest.mark.parametrize(
-    ("mebibytes", "gains"),
-    [([], False), ([39] * 4, False), ([40], True), ([50] * 11, False), ([900, *[9] * 99], True)],
-)
-def test_only_a_large_pull_with_a_large_layer_gains_from_pipelining(mebibytes: list[int], gains: bool) -> None:
-    assert gains_from_pipelining([BlobDescriptor(LAYER, A, size << 20) for size in mebibytes]) == gains

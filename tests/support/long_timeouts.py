@@ -7,7 +7,7 @@ nodes have the product's timeouts.
 
 A patient node waits for its peers as long as it would in an overloaded cluster, and never takes one for slow. A stopped
 or killed peer is still noticed at once, because its port refuses connections. Nor does a patient node measure its own
-waits for CPU time, which would replace the causes in its pull records, add a finding, and end pipelining.
+waits for CPU time, which would replace the causes in its pull records and add a finding.
 
 The fork server imports this module by its file name, so it imports nothing from `tests`.
 """
@@ -37,7 +37,6 @@ def make_patient() -> None:
     _replace("app.swarm.policy.delays:Delays.is_overloaded", lambda _self: False)
     _replace("app.swarm.failover:_may_fail_over", lambda _content, _demand: False)
     _replace("app.pull_tracker.watch:read_cpu", lambda: None)
-    _replace("app.prepare.pipelining:read_cpu", lambda: None)
 
 
 def _replace(name: str, value: object) -> None:

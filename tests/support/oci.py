@@ -105,13 +105,8 @@ def layer(files: Mapping[str, bytes]) -> bytes:
     return buffer.getvalue()
 
 
-def image_of(
-    layers: Sequence[bytes], *, label: str, compressed: Sequence[bytes] = (), types: Sequence[str] = ()
-) -> OciImage:
-    """An image with these layers. Their blobs are `compressed`, or else gzip without compression, which is faster.
-
-    `types` are the media types of the blobs, if not all are gzip.
-    """
+def image_of(layers: Sequence[bytes], *, label: str, compressed: Sequence[bytes] = ()) -> OciImage:
+    """An image with these layers. Their gzip files are `compressed`, or else have no compression, which is faster."""
     blobs: dict[Digest, bytes] = {}
     media_types: dict[Digest, str] = {}
 
@@ -121,8 +116,7 @@ def image_of(
         blobs[digest], media_types[digest] = data, media_type
         return described
 
-    compressed = compressed or [gzip.compress(tar, 0, mtime=0) for tar in layers]
-    packed = list(map(put, types or [LAYER] * len(compressed), compressed))
+    packed = [put(LAYER, data) for data in compressed or [gzip.compress(tar, 0, mtime=0) for tar in layers]]
     own = _manifest(put, "amd64", packed, [made.digest_of(tar) for tar in layers], config={"Labels": {"label": label}})
     foreign = descriptor(MANIFEST, b"foreign") | {"platform": {"architecture": "s390x", "os": "linux"}}
     put(INDEX, document(INDEX, manifests=[own, foreign]))

@@ -160,7 +160,6 @@ def _layers(pull: Pull) -> str:
     remarks = [
         None if pull.state == "complete" else pull.state,
         "before peerd ran" if pull.before_peerd else None,
-        "pipelined" if pull.pipelined else None,
         pull.error,
         sources,
     ]

@@ -22,11 +22,10 @@ _runtime_version.ValidateProtobufRuntimeVersion(
 _sym_db = _symbol_database.Default()
 
 
-from google.protobuf import field_mask_pb2 as google_dot_protobuf_dot_field__mask__pb2
 from google.protobuf import timestamp_pb2 as google_dot_protobuf_dot_timestamp__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n app/containerd/_pb/content.proto\x12\x1e\x63ontainerd.services.content.v1\x1a google/protobuf/field_mask.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xc5\x01\n\x04Info\x12\x0e\n\x06\x64igest\x18\x01 \x01(\t\x12\x0c\n\x04size\x18\x02 \x01(\x03\x12.\n\ncreated_at\x18\x03 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12@\n\x06labels\x18\x05 \x03(\x0b\x32\x30.containerd.services.content.v1.Info.LabelsEntry\x1a-\n\x0bLabelsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"\x1d\n\x0bInfoRequest\x12\x0e\n\x06\x64igest\x18\x01 \x01(\t\"B\n\x0cInfoResponse\x12\x32\n\x04info\x18\x01 \x01(\x0b\x32$.containerd.services.content.v1.Info\"t\n\rUpdateRequest\x12\x32\n\x04info\x18\x01 \x01(\x0b\x32$.containerd.services.content.v1.Info\x12/\n\x0bupdate_mask\x18\x02 \x01(\x0b\x32\x1a.google.protobuf.FieldMask\"\x10\n\x0eUpdateResponse\"\x14\n\x12ListContentRequest\"I\n\x13ListContentResponse\x12\x32\n\x04info\x18\x01 \x03(\x0b\x32$.containerd.services.content.v1.Info\"d\n\x06Status\x12.\n\nupdated_at\x18\x02 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12\x0b\n\x03ref\x18\x03 \x01(\t\x12\x0e\n\x06offset\x18\x04 \x01(\x03\x12\r\n\x05total\x18\x05 \x01(\x03\"\x15\n\x13ListStatusesRequest\"P\n\x14ListStatusesResponse\x12\x38\n\x08statuses\x18\x01 \x03(\x0b\x32&.containerd.services.content.v1.Status\"B\n\x12ReadContentRequest\x12\x0e\n\x06\x64igest\x18\x01 \x01(\t\x12\x0e\n\x06offset\x18\x02 \x01(\x03\x12\x0c\n\x04size\x18\x03 \x01(\x03\"3\n\x13ReadContentResponse\x12\x0e\n\x06offset\x18\x01 \x01(\x03\x12\x0c\n\x04\x64\x61ta\x18\x02 \x01(\x0c\"\x9e\x01\n\x13WriteContentRequest\x12;\n\x06\x61\x63tion\x18\x01 \x01(\x0e\x32+.containerd.services.content.v1.WriteAction\x12\x0b\n\x03ref\x18\x02 \x01(\t\x12\r\n\x05total\x18\x03 \x01(\x03\x12\x10\n\x08\x65xpected\x18\x04 \x01(\t\x12\x0e\n\x06offset\x18\x05 \x01(\x03\x12\x0c\n\x04\x64\x61ta\x18\x06 \x01(\x0c\"\x16\n\x14WriteContentResponse*.\n\x0bWriteAction\x12\x08\n\x04STAT\x10\x00\x12\t\n\x05WRITE\x10\x01\x12\n\n\x06\x43OMMIT\x10\x02\x32\xae\x05\n\x07\x43ontent\x12\x61\n\x04Info\x12+.containerd.services.content.v1.InfoRequest\x1a,.containerd.services.content.v1.InfoResponse\x12g\n\x06Update\x12-.containerd.services.content.v1.UpdateRequest\x1a..containerd.services.content.v1.UpdateResponse\x12q\n\x04List\x12\x32.containerd.services.content.v1.ListContentRequest\x1a\x33.containerd.services.content.v1.ListContentResponse0\x01\x12y\n\x0cListStatuses\x12\x33.containerd.services.content.v1.ListStatusesRequest\x1a\x34.containerd.services.content.v1.ListStatusesResponse\x12q\n\x04Read\x12\x32.containerd.services.content.v1.ReadContentRequest\x1a\x33.containerd.services.content.v1.ReadContentResponse0\x01\x12v\n\x05Write\x12\x33.containerd.services.content.v1.WriteContentRequest\x1a\x34.containerd.services.content.v1.WriteContentResponse(\x01\x30\x01\x62\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n app/containerd/_pb/content.proto\x12\x1e\x63ontainerd.services.content.v1\x1a\x1fgoogle/protobuf/timestamp.proto\"\xc5\x01\n\x04Info\x12\x0e\n\x06\x64igest\x18\x01 \x01(\t\x12\x0c\n\x04size\x18\x02 \x01(\x03\x12.\n\ncreated_at\x18\x03 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12@\n\x06labels\x18\x05 \x03(\x0b\x32\x30.containerd.services.content.v1.Info.LabelsEntry\x1a-\n\x0bLabelsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"\x14\n\x12ListContentRequest\"I\n\x13ListContentResponse\x12\x32\n\x04info\x18\x01 \x03(\x0b\x32$.containerd.services.content.v1.Info\"d\n\x06Status\x12.\n\nupdated_at\x18\x02 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12\x0b\n\x03ref\x18\x03 \x01(\t\x12\x0e\n\x06offset\x18\x04 \x01(\x03\x12\r\n\x05total\x18\x05 \x01(\x03\"\x15\n\x13ListStatusesRequest\"P\n\x14ListStatusesResponse\x12\x38\n\x08statuses\x18\x01 \x03(\x0b\x32&.containerd.services.content.v1.Status\"B\n\x12ReadContentRequest\x12\x0e\n\x06\x64igest\x18\x01 \x01(\t\x12\x0e\n\x06offset\x18\x02 \x01(\x03\x12\x0c\n\x04size\x18\x03 \x01(\x03\"3\n\x13ReadContentResponse\x12\x0e\n\x06offset\x18\x01 \x01(\x03\x12\x0c\n\x04\x64\x61ta\x18\x02 \x01(\x0c\"\x9e\x01\n\x13WriteContentRequest\x12;\n\x06\x61\x63tion\x18\x01 \x01(\x0e\x32+.containerd.services.content.v1.WriteAction\x12\x0b\n\x03ref\x18\x02 \x01(\t\x12\r\n\x05total\x18\x03 \x01(\x03\x12\x10\n\x08\x65xpected\x18\x04 \x01(\t\x12\x0e\n\x06offset\x18\x05 \x01(\x03\x12\x0c\n\x04\x64\x61ta\x18\x06 \x01(\x0c\"\x16\n\x14WriteContentResponse*.\n\x0bWriteAction\x12\x08\n\x04STAT\x10\x00\x12\t\n\x05WRITE\x10\x01\x12\n\n\x06\x43OMMIT\x10\x02\x32\xe2\x03\n\x07\x43ontent\x12q\n\x04List\x12\x32.containerd.services.content.v1.ListContentRequest\x1a\x33.containerd.services.content.v1.ListContentResponse0\x01\x12y\n\x0cListStatuses\x12\x33.containerd.services.content.v1.ListStatusesRequest\x1a\x34.containerd.services.content.v1.ListStatusesResponse\x12q\n\x04Read\x12\x32.containerd.services.content.v1.ReadContentRequest\x1a\x33.containerd.services.content.v1.ReadContentResponse0\x01\x12v\n\x05Write\x12\x33.containerd.services.content.v1.WriteContentRequest\x1a\x34.containerd.services.content.v1.WriteContentResponse(\x01\x30\x01\x62\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -35,38 +34,30 @@ if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
   _globals['_INFO_LABELSENTRY']._loaded_options = None
   _globals['_INFO_LABELSENTRY']._serialized_options = b'8\001'
-  _globals['_WRITEACTION']._serialized_start=1180
-  _globals['_WRITEACTION']._serialized_end=1226
-  _globals['_INFO']._serialized_start=136
-  _globals['_INFO']._serialized_end=333
-  _globals['_INFO_LABELSENTRY']._serialized_start=288
-  _globals['_INFO_LABELSENTRY']._serialized_end=333
-  _globals['_INFOREQUEST']._serialized_start=335
-  _globals['_INFOREQUEST']._serialized_end=364
-  _globals['_INFORESPONSE']._serialized_start=366
-  _globals['_INFORESPONSE']._serialized_end=432
-  _globals['_UPDATEREQUEST']._serialized_start=434
-  _globals['_UPDATEREQUEST']._serialized_end=550
-  _globals['_UPDATERESPONSE']._serialized_start=552
-  _globals['_UPDATERESPONSE']._serialized_end=568
-  _globals['_LISTCONTENTREQUEST']._serialized_start=570
-  _globals['_LISTCONTENTREQUEST']._serialized_end=590
-  _globals['_LISTCONTENTRESPONSE']._serialized_start=592
-  _globals['_LISTCONTENTRESPONSE']._serialized_end=665
-  _globals['_STATUS']._serialized_start=667
-  _globals['_STATUS']._serialized_end=767
-  _globals['_LISTSTATUSESREQUEST']._serialized_start=769
-  _globals['_LISTSTATUSESREQUEST']._serialized_end=790
-  _globals['_LISTSTATUSESRESPONSE']._serialized_start=792
-  _globals['_LISTSTATUSESRESPONSE']._serialized_end=872
-  _globals['_READCONTENTREQUEST']._serialized_start=874
-  _globals['_READCONTENTREQUEST']._serialized_end=940
-  _globals['_READCONTENTRESPONSE']._serialized_start=942
-  _globals['_READCONTENTRESPONSE']._serialized_end=993
-  _globals['_WRITECONTENTREQUEST']._serialized_start=996
-  _globals['_WRITECONTENTREQUEST']._serialized_end=1154
-  _globals['_WRITECONTENTRESPONSE']._serialized_start=1156
-  _globals['_WRITECONTENTRESPONSE']._serialized_end=1178
-  _globals['_CONTENT']._serialized_start=1229
-  _globals['_CONTENT']._serialized_end=1915
+  _globals['_WRITEACTION']._serialized_start=911
+  _globals['_WRITEACTION']._serialized_end=957
+  _globals['_INFO']._serialized_start=102
+  _globals['_INFO']._serialized_end=299
+  _globals['_INFO_LABELSENTRY']._serialized_start=254
+  _globals['_INFO_LABELSENTRY']._serialized_end=299
+  _globals['_LISTCONTENTREQUEST']._serialized_start=301
+  _globals['_LISTCONTENTREQUEST']._serialized_end=321
+  _globals['_LISTCONTENTRESPONSE']._serialized_start=323
+  _globals['_LISTCONTENTRESPONSE']._serialized_end=396
+  _globals['_STATUS']._serialized_start=398
+  _globals['_STATUS']._serialized_end=498
+  _globals['_LISTSTATUSESREQUEST']._serialized_start=500
+  _globals['_LISTSTATUSESREQUEST']._serialized_end=521
+  _globals['_LISTSTATUSESRESPONSE']._serialized_start=523
+  _globals['_LISTSTATUSESRESPONSE']._serialized_end=603
+  _globals['_READCONTENTREQUEST']._serialized_start=605
+  _globals['_READCONTENTREQUEST']._serialized_end=671
+  _globals['_READCONTENTRESPONSE']._serialized_start=673
+  _globals['_READCONTENTRESPONSE']._serialized_end=724
+  _globals['_WRITECONTENTREQUEST']._serialized_start=727
+  _globals['_WRITECONTENTREQUEST']._serialized_end=885
+  _globals['_WRITECONTENTRESPONSE']._serialized_start=887
+  _globals['_WRITECONTENTRESPONSE']._serialized_end=909
+  _globals['_CONTENT']._serialized_start=960
+  _globals['_CONTENT']._serialized_end=1442
 # @@protoc_insertion_point(module_scope)

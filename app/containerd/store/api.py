@@ -39,7 +39,7 @@ _PROTECTS = "containerd.io/gc.ref.content"
 
 # containerd adds a label with this prefix to each blob of a pull (`AppendDistributionSourceLabel`), but not to imported
 # blobs.
-SOURCE_LABEL = "containerd.io/distribution.source."
+_SOURCE = "containerd.io/distribution.source."
 
 # k3s and RKE2 add the source label to imported blobs too. But they add this label to the images that they import from
 # their folder `agent/images`.
@@ -257,7 +257,7 @@ class ContainerdApi:
     async def _call(self, module: Any, service: str, method: str, request: Any, lease: str | None = None) -> Any:
         """Call a method and return its response.
 
-        If a containerd `lease` is given, the call has no timeout, because it may wait for a busy disk for minutes.
+        If a containerd `lease` is given, the call has no timeout, because unpacking a large layer takes many minutes.
         """
         metadata, timeout = (self._leased(lease), None) if lease else (self._metadata, self._timeout_seconds)
         with self._calling():
@@ -292,7 +292,7 @@ def _sources_in(labels: Mapping[str, str]) -> frozenset[SourceRepository]:
 
     The name of each source label ends with a host, and its value lists repositories of that host.
     """
-    hosts = {name.removeprefix(SOURCE_LABEL): value for name, value in labels.items() if name.startswith(SOURCE_LABEL)}
+    hosts = {name.removeprefix(_SOURCE): value for name, value in labels.items() if name.startswith(_SOURCE)}
     return frozenset(
         SourceRepository(host, repository) for host, value in hosts.items() for repository in value.split(",")
     )

@@ -18,21 +18,14 @@ from app.content.digest import Digest
 
 
 def open_ingest(content_dir: Path, namespace: str, digest: Digest) -> OpenFile | None:
-    """Open containerd's unfinished file of a blob for reading, or return None if none is readable. Blocks.
-
-    If there are several, the newest is opened. A killed peerd may have left another.
-    """
+    """Open containerd's unfinished file of a blob for reading, or return None if none is readable. Blocks."""
     try:
         folders = list((content_dir / "ingest").iterdir())
     except OSError:
         return None
-    created_at: dict[Path, int] = {}
     for folder in folders:
         with suppress(OSError):  # Another ingest has just ended.
             ref = (folder / "ref").read_text(errors="replace")
             if ref.startswith(f"{namespace}/") and ref.endswith(str(digest)):
-                created_at[folder] = (folder / "ref").stat().st_mtime_ns
-    for folder in sorted(created_at, key=created_at.__getitem__, reverse=True):
-        with suppress(OSError):
-            return OpenFile(os.open(folder / "data", os.O_RDONLY | os.O_CLOEXEC))
+                return OpenFile(os.open(folder / "data", os.O_RDONLY | os.O_CLOEXEC))
     return None

@@ -1,4 +1,4 @@
-"""A client for the containerd calls that unpack an image's layers, without creating the image.
+"""A client for the containerd calls that unpack an image's layers in advance, without creating the image.
 
 These are the only calls that write to containerd. Everything that they create belongs to one of containerd's leases,
 and containerd's garbage collector deletes it after the lease is deleted or has expired, unless an image or another
@@ -9,8 +9,8 @@ import asyncio
 import math
 import secrets
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
-from contextlib import asynccontextmanager, suppress
+from collections.abc import AsyncIterator, Callable, Iterable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -21,8 +21,7 @@ import grpc.aio
 from app.containerd._pb import content_pb2, cri_pb2, descriptor_pb2, diff_pb2, events_pb2, leases_pb2, snapshots_pb2
 from app.containerd.formats import OWNER_LABEL
 from app.containerd.rpc import stub
-from app.containerd.store.api import SOURCE_LABEL, AlreadyExists, ContainerdApi, NotFound
-from app.containerd.store.inventory import SourceRepository
+from app.containerd.store.api import AlreadyExists, ContainerdApi, NotFound
 from app.content.digest import Digest
 from app.content.manifest_document import BlobDescriptor
 from app.errors import DigestMismatch
@@ -61,19 +60,6 @@ Sending ahead lets peerd and containerd work at the same time. The limit keeps u
 memory.
 """
 
-WRITE_BYTES_MIN = 1 << 20
-"""Smaller pieces of a blob are collected, because each request costs CPU time in both programs."""
-
-LABEL_BYTES_MAX = 4096
-"""containerd's limit for the name and the value of a label together."""
-
-Mounts = Sequence[bytes]
-"""Where an unfinished snapshot is, in containerd's own encoding."""
-
-NO_MOUNTS: Mounts = ()
-
-Write = Callable[[bytes], Awaitable[None]]
-
 
 @dataclass(frozen=True, slots=True)
 class ChainedLayer:
@@ -89,14 +75,6 @@ class ChainedLayer:
     diff_id: Digest
     chain_id: Digest
     parent: Digest | None
-
-    def verify(self, found: str) -> None:
-        """Raise DigestMismatch unless `found`, the digest of an extracted archive, is the `diff_id`.
-
-        The snapshot must then not be committed, because every image with the same `chain_id` would use it.
-        """
-        if found != str(self.diff_id):
-            raise DigestMismatch(f"layer {self.blob.digest} unpacks to {found}, but its image claims {self.diff_id}")
 
 
 def new_lease_id() -> str:
@@ -135,10 +113,6 @@ class Snapshots(ContainerdApi):
         """Return how many consecutive layers of an image have a snapshot, counting from the lowest layer."""
         found = await self._list(f'kind==committed,name=="{layer.chain_id}"' for layer in layers)
         return next((index for index, layer in enumerate(layers) if str(layer.chain_id) not in found), len(layers))
-
-    async def is_unpacking(self, layer: ChainedLayer) -> bool:
-        """Return whether a pull has an unfinished snapshot of this layer."""
-        return bool(await self._list([f'kind==active,name~="^extract-.* {layer.chain_id}$"']))
 
     async def is_pulling(self) -> bool:
         """Return whether any pull is downloading or unpacking layers for `SNAPSHOTTER`.
@@ -206,115 +180,68 @@ class Snapshots(ContainerdApi):
 
     async def write(self, blob: BlobDescriptor, pieces: AsyncIterator[bytes], lease: str) -> bool:
         """Store a blob, which containerd verifies. Returns False if containerd has it already."""
-        try:
-            async with self.writer(blob, lease) as write:
-                async for data in pieces:
-                    await write(data)
-        except AlreadyExists:
-            return False
-        return True
-
-    @asynccontextmanager
-    async def writer(self, blob: BlobDescriptor, lease: str) -> AsyncIterator[Write]:
-        """Yield a function that appends to a new blob. containerd verifies and stores the blob when the block ends.
-
-        Raises AlreadyExists if containerd has the blob, at the beginning or at the end of the block.
-        """
         # The `ref` differs from the one that pulls use. Otherwise, a pull of this blob would wait for this call.
         first = content_pb2.WriteContentRequest(
             ref=f"{lease}-{blob.digest}", total=blob.size, expected=str(blob.digest)
         )
         call = stub(self._channel, content_pb2, "Content", "Write")(metadata=self._leased(lease))
-        offset = 0
-        unanswered = 0
-        unsent: list[bytes] = []
 
-        async def send(request: content_pb2.WriteContentRequest, ahead: int = 0) -> None:
-            nonlocal unanswered
-            with self._calling():
-                with suppress(asyncio.InvalidStateError):  # The call has ended, and reading raises the reason.
-                    await call.write(request)
-                unanswered += 1
-                while unanswered > ahead:
-                    await call.read()
-                    unanswered -= 1
-
-        async def flush() -> None:
-            nonlocal offset
-            data = b"".join(unsent)
-            unsent.clear()
-            request = content_pb2.WriteContentRequest(action=content_pb2.WRITE, offset=offset, data=data)
-            await send(request, WRITES_AHEAD)
-            offset += len(data)
-
-        async def write(data: bytes) -> None:
-            unsent.append(data)
-            if sum(map(len, unsent)) >= WRITE_BYTES_MIN:
-                await flush()
+        async def send(request: content_pb2.WriteContentRequest) -> None:
+            with suppress(asyncio.InvalidStateError):  # The call has ended, and reading raises the reason.
+                await call.write(request)
 
         try:
-            await send(first)
-            yield write
-            await flush()
-            await send(content_pb2.WriteContentRequest(action=content_pb2.COMMIT, offset=offset))
+            with self._calling():
+                await send(first)
+                await call.read()
+                offset = 0
+                unanswered = 0
+                async for data in pieces:
+                    await send(content_pb2.WriteContentRequest(action=content_pb2.WRITE, offset=offset, data=data))
+                    offset += len(data)
+                    if unanswered < WRITES_AHEAD:
+                        unanswered += 1
+                    else:
+                        await call.read()
+                await send(content_pb2.WriteContentRequest(action=content_pb2.COMMIT, offset=offset))
+                for _ in range(unanswered + 1):
+                    await call.read()
+        except AlreadyExists:
+            return False
         finally:
             call.cancel()
-
-    async def label_source(self, digest: Digest, source: SourceRepository) -> None:
-        """Add a repository to those from which a blob was pulled, as a pull does (`AppendDistributionSourceLabel`)."""
-        name = f"{SOURCE_LABEL}{source.host}"
-        found = await self._call(content_pb2, "Content", "Info", content_pb2.InfoRequest(digest=str(digest)))
-        value = ",".join(sorted({*found.info.labels.get(name, "").split(","), source.repository} - {""}))
-        if len(name) + len(value) <= LABEL_BYTES_MAX:
-            await self._label(digest, name, value)
-
-    async def label_uncompressed(self, layer: ChainedLayer) -> None:
-        """Record the verified `diff_id` of a layer in a label of its blob, as a pull does."""
-        await self._label(layer.blob.digest, "containerd.io/uncompressed", str(layer.diff_id))
-
-    async def _label(self, digest: Digest, name: str, value: str) -> None:
-        info = content_pb2.Info(digest=str(digest), labels={name: value})
-        request = content_pb2.UpdateRequest(info=info, update_mask={"paths": [f"labels.{name}"]})
-        await self._call(content_pb2, "Content", "Update", request)
+        return True
 
     async def unpack(self, layer: ChainedLayer, lease: str, *, flushes: bool = True) -> None:
         """Create the snapshot of a stored layer, as a pull does (`core/unpack/unpacker.go`), unless it exists.
 
-        Raises DigestMismatch if the unpacked layer does not match the `diff_id` in the image's configuration.
+        If `flushes` is true, the whole file system is synced to disk before the snapshot is committed.
+
+        Raises:
+            DigestMismatch: the unpacked layer does not match the `diff_id` in the image's configuration. The snapshot
+                is then not committed, because every image with the same `chain_id` would use it.
         """
+        name = str(layer.chain_id)
+        key = f"{lease} {layer.chain_id}"
+        common: dict[str, Any] = {
+            "snapshotter": SNAPSHOTTER,
+            "key": key,
+            "labels": {"containerd.io/snapshot.ref": name},
+        }
+        blob = descriptor_pb2.Descriptor(
+            media_type=layer.blob.media_type, digest=str(layer.blob.digest), size=layer.blob.size
+        )
         with suppress(AlreadyExists):
-            mounts = await self.prepare(layer, lease)
-            layer.verify(await self.apply(layer.blob, mounts, flushes=flushes))
-            await self.commit(layer, lease)
-
-    async def prepare(self, layer: ChainedLayer, lease: str) -> Mounts:
-        """Create the unfinished snapshot of a layer. Raises AlreadyExists if the layer has a snapshot."""
-        request = snapshots_pb2.PrepareSnapshotRequest(parent=str(layer.parent or ""), **_unfinished(layer, lease))
-        return list((await self._call(snapshots_pb2, "Snapshots", "Prepare", request, lease)).mounts)
-
-    async def apply(self, blob: BlobDescriptor, mounts: Mounts, *, flushes: bool) -> str:
-        """Extract a stored blob into `mounts`, and return the digest of the uncompressed archive. There is no timeout.
-
-        If `flushes` is true, the whole file system is synced to disk afterwards.
-        """
-        diff = descriptor_pb2.Descriptor(media_type=blob.media_type, digest=str(blob.digest), size=blob.size)
-        request = diff_pb2.ApplyRequest(diff=diff, mounts=mounts, sync_fs=flushes)
-        with self._calling():
-            response = await stub(self._channel, diff_pb2, "Diff", "Apply")(request, metadata=self._metadata)
-        return str(response.applied.digest)
-
-    async def commit(self, layer: ChainedLayer, lease: str) -> None:
-        """Finish the snapshot of a verified layer. Raises AlreadyExists if the layer has got another meanwhile."""
-        request = snapshots_pb2.CommitSnapshotRequest(name=str(layer.chain_id), **_unfinished(layer, lease))
-        await self._call(snapshots_pb2, "Snapshots", "Commit", request, lease)
+            prepare = snapshots_pb2.PrepareSnapshotRequest(parent=str(layer.parent or ""), **common)
+            mounts = (await self._call(snapshots_pb2, "Snapshots", "Prepare", prepare, lease)).mounts
+            apply = diff_pb2.ApplyRequest(diff=blob, mounts=mounts, sync_fs=flushes)
+            found = (await self._call(diff_pb2, "Diff", "Apply", apply, lease)).applied.digest
+            if found != str(layer.diff_id):
+                raise DigestMismatch(f"layer {blob.digest} unpacks to {found}, but its image claims {layer.diff_id}")
+            commit = snapshots_pb2.CommitSnapshotRequest(name=name, **common)
+            await self._call(snapshots_pb2, "Snapshots", "Commit", commit, lease)
 
     async def _list(self, filters: Iterable[str]) -> dict[str, int]:
         """Return the creation time of each snapshot that matches any of the filters, by the snapshot's name."""
         request = snapshots_pb2.ListSnapshotsRequest(snapshotter=SNAPSHOTTER, filters=filters)
         return {info.name: info.created_at.seconds async for info in self._listed(snapshots_pb2, "Snapshots", request)}
-
-
-def _unfinished(layer: ChainedLayer, lease: str) -> dict[str, Any]:
-    """Return the fields with which requests describe the unfinished snapshot of a layer."""
-    labels = {"containerd.io/snapshot.ref": str(layer.chain_id)}
-    return {"snapshotter": SNAPSHOTTER, "key": f"{lease} {layer.chain_id}", "labels": labels}
