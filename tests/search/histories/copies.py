@@ -16,6 +16,8 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any, NoReturn
 
+from app.linux import memfd_create
+
 
 def temporary_folder() -> tempfile.TemporaryDirectory[str]:
     """For the files of a world. They are in memory, if possible."""
@@ -104,7 +106,7 @@ def _copy_file(source: str, target: int) -> None:
 def _reopen(descriptor: int, path: str) -> None:
     """Let a descriptor stand for the copy of its file."""
     if path.endswith(" (deleted)"):
-        copy = os.memfd_create("copy")
+        copy = memfd_create("copy")
         _copy_file(f"/proc/self/fd/{descriptor}", os.dup(copy))
     else:
         copy = os.open(path, os.O_RDONLY if os.path.isdir(path) else os.O_RDWR)
