@@ -133,11 +133,13 @@ class PullStep:
         is_first: whether the request begins a pull, as a request for a tag does. Such a request waits the full time,
             even if an earlier request of the same pull has timed out.
         has_digest: whether the content is requested by digest, so that its fallback cannot be stale.
+        must_ask: whether upstream must be asked, even if the same request has just got a fallback.
     """
 
     pull: Hashable = None
     is_first: bool = False
     has_digest: bool = False
+    must_ask: bool = False
 
 
 ALONE: Final = PullStep(is_first=True)
@@ -231,7 +233,7 @@ class OutageDetector:
         be served. If there is no fallback, the error inside that exception is raised.
         """
         fallback: Fallback[T] | None
-        if (served := self._served.get(request)) is not None:
+        if not step.must_ask and (served := self._served.get(request)) is not None:
             fallback, reason = served
         else:
             # All requests of a pull share one progress object, because a lookup that joins an identical lookup sends no
@@ -256,7 +258,7 @@ class OutageDetector:
                 fallback = await self._after_failure(failure, location, find_fallback, step)
             finally:
                 self._continue(asking)
-            if fallback.is_reusable:
+            if fallback.is_reusable and not step.must_ask:
                 self._served[request] = (fallback, reason)
                 # Delete the entry when it expires, because it refers to the client's credential. cachetools alone would
                 # delete it only at the next write.

@@ -101,12 +101,13 @@ class Authorizer:
             version := await self._known(request, lookup, (one for one in request.identities if one.is_node))
         ) is not None:
             return version
+        pull = self.check_cache.pull(request.repository, request.client)
         return await self.outages.result_or_fallback(
             self.check_cache.request(request, request.client),
             request.location,
             partial(self.ask, request, lookup),
             partial(self.fallbacks.find, request, lookup),
-            PullStep(self.check_cache.pull(request.repository, request.client), has_digest=request.key is not None),
+            PullStep(pull, has_digest=request.key is not None, must_ask=request.begins_pull),
         )
 
     def pull_of(self, location: BlobInRegistry | ManifestInRegistry) -> Hashable:

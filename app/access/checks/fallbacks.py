@@ -24,6 +24,7 @@ from app.access.rules.decision import (
     Denied,
     Identity,
     Knowledge,
+    Principals,
     decide,
     is_denied,
     is_refusal,
@@ -91,7 +92,7 @@ class Fallbacks:
                 denied = Denied.STALE
                 continue
             serve = partial(self._serve, request, lookup, identity, version, known, allowed)
-            fallback = Fallback(serve, silent_seconds, is_reusable=not request.begins_pull, is_kept=known.is_kept)
+            fallback = Fallback(serve, silent_seconds, is_kept=known.is_kept)
             # For deleted content, even a 404 from a healthy upstream counts as an outage.
             if not allowed.needs_outage or known.is_deleted:
                 return fallback
@@ -194,14 +195,28 @@ class Fallbacks:
     ) -> ContentVersion[T]:
         # A fallback may be served, and reused, some seconds after it was found.
         has_expired = min(identity.expires_at, version.usable_until) <= time.time()
-        if has_expired or await self._fails_for_account(request, lookup, identity):
+        client = await self.facts.principals(request, identity)
+        if (
+            has_expired
+            or self._is_denied_since(request, client, known)
+            or await self._fails_for_account(request, lookup, identity)
+        ):
             raise anew(reason)
         version = version.with_size(None if allowed.proof is None else allowed.proof.size)
         await check_size(request, lookup, version)
-        self.facts.record_use(request, await self.facts.principals(request, identity), known, allowed)
+        self.facts.record_use(request, client, known, allowed)
         if request.stale_kind is not None:
             self.served_stale(request.stale_kind, request.location, version.response_date or ResponseDate.now(), reason)
         return version
+
+    def _is_denied_since(self, request: AccessRequest[T], client: Principals, known: Knowledge) -> bool:
+        """Return whether this node has learned of a denial after it had gathered `known`."""
+        if not self.policy.uses_records or known.is_unrestricted_by_policy:
+            return False
+        for principal in client.current:
+            for verdict in self.facts.of(request.scope).verdicts(principal):
+                known.facts.add(verdict)
+        return is_denied(known, client)
 
     async def _fails_for_account(
         self, request: AccessRequest[T], lookup: UpstreamLookup[T], identity: Identity

@@ -152,6 +152,23 @@ EXAMPLES = {
         ),
         refusal=404,
     ),
+    "secret-expires-just-after-an-outage": _history(
+        _start("b", "alice", PUBLIC, 4),
+        OUTAGE,
+        _start("a", "alice", PUBLIC),
+        _step("outage", None),
+        _step("expire", "alice"),
+        _step("start_pod_by_digest", "a", "alice", PUBLIC),
+    ),
+    "secret-is-denied-just-after-an-outage": _history(
+        _start("b", "alice", PRIVATE, 4),
+        OUTAGE,
+        _step("read", "a", "alice", PRIVATE, RED, "local"),
+        _step("outage", None),
+        _step("revoke", "alice"),
+        _start("a", "alice", PRIVATE, 1.2),
+        _step("read", "a", "alice", PRIVATE, RED, "local"),
+    ),
     "debug-build-is-imported": _history(_start("a", None, PUBLIC, 4), _step("import_image", "b", PUBLIC)),
     "image-gets-another-tag-in-containerd": _history(
         _start("a", None, PUBLIC), _start("b", None, f"{OPEN}:1", 4), _step("retag", "b", f"{OPEN}:1", PUBLIC)
