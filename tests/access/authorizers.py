@@ -26,7 +26,7 @@ from app.access.records.local import LocalFacts
 from app.access.records.peers import Peers, Question, Report
 from app.access.records.replication import Replication
 from app.access.records.store import keys_of
-from app.access.repositories import Repositories
+from app.access.repositories import Repositories, scope_of
 from app.access.request import AccessRequest, ContentVersion, Kept
 from app.access.rules.decision import ANONYMOUS, Identity
 from app.access.rules.facts import Fact, content_id
@@ -276,6 +276,10 @@ class GatedNode:
     def hold(self, *images: SharedImage) -> None:
         """Let containerd have these images of REPOSITORY, and no others."""
         self._images = {SCOPE: list(images)}
+
+    def hold_too(self, image: SharedImage) -> None:
+        """Let containerd also have an image of another repository."""
+        self._images = self._images | {scope_of(image.location): [image]}
 
     def start(self) -> None:
         """Start with only what is on the disk."""

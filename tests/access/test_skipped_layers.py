@@ -185,6 +185,25 @@ async def test_forged_manifest_does_not_let_a_registry_vouch_for_a_layer(authori
     assert [(one.has_copy, one.is_vouched) for one in origins] == [(True, True), (True, False)]
 
 
+@pytest.mark.parametrize("is_still_public", [True, False])
+async def test_public_base_of_another_registry_counts_for_the_registry_that_confirms_it(
+    authorizers: Authorizers, is_still_public: bool
+) -> None:
+    node, base = authorizers.node(), held_image(OTHER, LAYER)
+    authorizers.accept(ANONYMOUS)
+    assert await node.admits(LAYER, host="hub.test")
+    node.hold_too(replace(base, location=replace(base.location, registry="hub.test")))
+    authorizers.accept(ALICE)
+    assert await node.admits(MANIFEST, ALICE)
+    authorizers.registry.sizes |= {ANONYMOUS: SIZE} if is_still_public else {}
+
+    await get_manifest(authorizers, node, ALICE)
+
+    authorizers.begin_outage()
+    origin = await authorizers.node().facts.origin(Question(SCOPE, ContentKey.of_digest(LAYER), HOST))
+    assert origin.is_vouched is is_still_public
+
+
 async def test_label_on_a_prepared_layer_proves_nothing(authorizers: Authorizers) -> None:
     """peerd has written it into containerd, so the first pull that labels it has not downloaded it."""
     source, node = authorizers.node(), authorizers.node()

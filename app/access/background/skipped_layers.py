@@ -13,17 +13,18 @@ with another image on this node.
 import asyncio
 import logging
 from collections.abc import Collection, Iterable
+from contextlib import suppress
 from dataclasses import replace
 from itertools import islice
 
 from cachetools import LRUCache
 
 from app.access.checks.requests import Requests
-from app.access.outages import BACKGROUND_SECONDS
+from app.access.outages import BACKGROUND_SECONDS, NoUsableResponse
 from app.access.records.peers import Question
 from app.access.repositories import scope_of
 from app.access.rules.decision import is_refusal
-from app.access.rules.facts import IMPORTER, Contains
+from app.access.rules.facts import IMPORTER, PUBLIC, Contains
 from app.concurrency.tasks import Tasks
 from app.containerd.store.inventory import SharedImage
 from app.content.digest import Digest
@@ -141,6 +142,7 @@ class SkippedParts:
                         await self._authorizer.confirm(
                             *self._requests.part(replace(part, authorization=served.authorization))
                         )
+                        await self._share_if_public(part)
                 except (PeerdError, TimeoutError) as error:
                     has_expired = isinstance(error, UpstreamDenied) and error.status == 401
                     if isinstance(error, PeerdError) and is_refusal(error) and not has_expired:
@@ -157,6 +159,24 @@ class SkippedParts:
 
         parts = list(parts)
         await asyncio.gather(*(in_turn() for _ in range(REQUESTS_AT_ONCE)))
+
+    async def _share_if_public(self, part: Part) -> None:
+        """If this node has a part from another registry, where it is still public, let that copy count for this one.
+
+        No node may ever download a skipped base layer from this registry, and an outage would then find no copy.
+        """
+        request, lookup = self._requests.part(part)
+        question = Question(request.scope, lookup.key, part.host)
+        digest = Digest.parse(lookup.key.text)
+        for scope, image in self._local.images_with(digest):
+            is_public = digest in image.from_host and self._authorizer.facts.of(scope).allows(PUBLIC)
+            if is_public and image.location.host != part.host:
+                if not self._local.report(question).is_vouched:
+                    request, lookup = self._requests.part(_part(image.location, digest, image))
+                    with suppress(PeerdError, NoUsableResponse):
+                        await self._authorizer.ask(replace(request, begins_pull=True), lookup)
+                self._local.note_use(question, is_here=True, is_vouched=self._local.report(question).is_vouched)
+                return
 
 
 def _part(served: Part, digest: Digest, image: SharedImage | None = None) -> Part:

@@ -77,6 +77,9 @@ class Containerd:
     def has(self, digest: str) -> bool:
         return digest in self._sources
 
+    def has_from(self, digest: str, host: str) -> bool:
+        return any(one.host == host for one in self._sources.get(digest, ()))
+
     def is_unpacked(self, image: Version, digest: str) -> bool:
         """Whether it is a layer for which a snapshot exists. Only diff IDs count for that, and digests do not."""
         if digest not in image.layers:
