@@ -8,7 +8,8 @@ from tests.search.histories.clients import NODE_URL, ask
 from tests.search.histories.logins import authorization_after
 from tests.search.histories.machine import Machine
 from tests.search.histories.parity.registries import Registries
-from tests.search.histories.upstream import Reply
+from tests.search.histories.surroundings import RESPONSE_SECONDS
+from tests.search.histories.upstream import HANGS, Reply
 from tests.search.histories.versions import Version, digest_of
 
 REGISTRY, BEFORE, AFTER = "registry", "max-stale=0", "max-stale"
@@ -99,6 +100,8 @@ class Pull:
             headers |= {"Authorization": authorization} if authorization else {}
             reply = await ask(self.machine, method, url.removeprefix(NODE_URL), headers)
         else:
+            if self._registries.outage == HANGS and method == "GET" and self._hosts == WITH_PEERD:
+                await asyncio.sleep(RESPONSE_SECONDS)  # The second entry of peerd relies on that for an import.
             reply = self._registries.answer_containerd(url, authorization, self.machine.name)
         self.statuses.append(f"{host} {'token ' if '/token' in url else ''}{reply.status}")
         return reply

@@ -111,7 +111,10 @@ class Registries(Upstream):
     def tagged(self, tag: str, rights: _Rights, node: str | None) -> Version | None:
         if repository_of(tag) == GROUP and not rights.is_member:
             return self.for_strangers.get(tag)
-        return self.outdated.get(node, self.tags).get(tag)
+        return self.tags_for(node).get(tag)
+
+    def tags_for(self, node: str | None) -> dict[str, Version]:
+        return self.outdated.get(node, self.tags)
 
     def contains(self, scope: str, digest: str, user: str | None) -> bool:
         return self._shows(self.rights_of(user, scope), digest)

@@ -116,7 +116,7 @@ class Parity:
 
     def _is_kept_and_deleted(self, pull: Pull) -> bool:
         """A digest counts too, if it is that of a version of such a tag."""
-        deleted = pull.machine.listed.keys() - self._upstream.tags.keys()
+        deleted = pull.machine.listed.keys() - self._upstream.tags_for(pull.machine.name).keys()
         versions = (one for tag in deleted for one in self._upstream.pushed.get(tag, ()))
         return any(pull.wanted.tag == one.tag or pull.wanted.reference == one.id for one in versions)
 
@@ -166,7 +166,7 @@ class Parity:
             may_be_older = not is_newest_known or got in self._names_in_mirrors()
             if got is None or (got.number < newest.number and not (may_be_older or self._has_local_name(visit, pull))):
                 violation = Violation(12, f"{what}, although the same secret has got {newest} through peerd")
-                self._world.excuse(violation, self._limit_of_name(wanted.tag))
+                self._world.excuse(violation, self._limit_of_name(wanted.tag) or self._limit_of_source(newest))
             self._world.counts["a pull was promised without the registry"] += 1
 
     def _has_local_name(self, visit: Visit, pull: Pull) -> bool:
@@ -190,6 +190,13 @@ class Parity:
         """The registry has shown the nodes both the image for anonymous clients and another one."""
         named = {one.reference for one in self._namings(tag)} if tag in self._upstream.for_strangers else set()
         return first_of({Limit.ONE_DIGEST: len(named) > 1 and self._upstream.for_strangers[tag].id in named})
+
+    def _limit_of_source(self, image: Version) -> Limit | None:
+        """A layer was skipped because of an import, and no running node has got it from the registry."""
+        running = [one.containerd for one in self._world.machines.values() if one.process]
+        held = [digest for digest in image.layers if any(one.has(digest) for one in running)]
+        is_imported = (not any(one.has_from(digest, image.host) for one in running) for digest in held)
+        return first_of({Limit.OTHER_SOURCE: image in self._upstream.versions and any(is_imported)})
 
     def _looks_pulled(self, tag: str, image: Version) -> bool:
         """Nothing tells `ctr images tag` from a pull past peerd, unless a node has heard the registry's own word."""
@@ -284,7 +291,7 @@ class Parity:
         """Whether it belongs to a kept image that the registry has deleted, or seems to have."""
         upstream = self._upstream
         is_hiding = upstream.refusal == 404 and scope in upstream.private
-        gone = (tag for tag in visit.machine.listed if tag not in upstream.tags or is_hiding)
+        gone = (tag for tag in visit.machine.listed if tag not in upstream.tags_for(visit.machine.name) or is_hiding)
         return any(one.scope == scope and digest in one.parts for tag in gone for one in upstream.pushed.get(tag, ()))
 
     def _is_imported(self, visit: Visit, scope: str, digest: str) -> bool:
