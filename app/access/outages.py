@@ -350,9 +350,8 @@ class OutageDetector:
         if fallback.needs_outage and not fallback.is_kept:
             is_outage = was_outage or await _unless_done(asking, self._probe(location)) is Probed.DOWN
             return is_outage and not asking.done()
-        if was_outage is not None:
-            self._note_silence(step.pull, asking)
-        elif self._is_silent(step) and (step.has_digest or fallback.is_kept) and not was_down:
+        is_silent = self._is_silent(step) and (step.has_digest or fallback.is_kept) and not was_down
+        if is_silent or was_outage is not None:  # Upstream may have recovered.
             await self._wait_until(asking, lambda: wait.began + KNOWN_PROBE_SECONDS, step.pull)
         else:
             self._activity[step.pull] = self._clock()

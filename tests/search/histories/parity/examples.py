@@ -5,6 +5,7 @@ from typing import Any
 
 from tests.search.histories.history import ALL, History, Step
 from tests.search.histories.parity.catalog import BLUE, FREE, GROUP, OPEN, RED, SERVICES, TEAM_HOST, UNKNOWN_TAG
+from tests.search.histories.upstream import HANGS
 from tests.search.histories.versions import FILE, HOST, MODEL, repository_of
 
 PUBLIC, MISTAKE, PRIVATE, GROUPED = (f"{repository}:2" for repository in (OPEN, FREE, RED, GROUP))
@@ -168,6 +169,16 @@ EXAMPLES = {
         _step("revoke", "alice"),
         _start("a", "alice", PRIVATE, 1.2),
         _step("read", "a", "alice", PRIVATE, RED, "local"),
+    ),
+    "repository-is-made-private-while-the-registry-hangs": _history(
+        _start("b", None, MISTAKE, 4),
+        _step("outage", HANGS),
+        _step("start_pod_by_digest", "a", None, MISTAKE, then=45),
+        _step("start_pod_by_digest", "a", None, MISTAKE),
+        _step("make_private", FREE),
+        _step("outage", None),
+        _step("start_pod_by_digest", "a", None, MISTAKE),
+        has_tokens=False,
     ),
     "debug-build-is-imported": _history(_start("a", None, PUBLIC, 4), _step("import_image", "b", PUBLIC)),
     "image-gets-another-tag-in-containerd": _history(

@@ -22,6 +22,7 @@ class Limit(Enum):
     PUBLIC_UNTIL_REFUSED = ACCESS, "Every client, unless upstream has denied an anonymous request for it since"
     CONSENT_TTL = SECURITY, "A revoked credential works for up to `--consent-ttl` and one second longer."
     UNSEEN_REFUSAL = SECURITY, "it works on nodes that have not seen it denied"
+    REPEATED_IN_OUTAGE = ACCESS, "is served again for five seconds, without a request to upstream"
     REFUSAL_BY_404 = ACCESS, "Registries that deny with 404 make a denial look like a deletion."
     FORGOTTEN_REFUSAL = ACCESS, "Denials can be forgotten."
 

@@ -22,6 +22,9 @@ VERDICT_SECONDS, FILE_SECONDS = 30.0, 5.0
 REPEAT_SECONDS = 1.0
 """How long a node may repeat a response to the same client."""
 
+REUSE_SECONDS = 5.0
+"""How long a node may repeat what it has served in an outage."""
+
 REACH_SECONDS = 2.0
 """Until a denial has reached all nodes."""
 
@@ -201,7 +204,8 @@ class Parity:
     def _looks_pulled(self, tag: str, image: Version) -> bool:
         """Nothing tells `ctr images tag` from a pull past peerd, unless a node has heard the registry's own word."""
         is_tagged = any(image in images for (_, name), images in self._local_names.items() if name == tag)
-        return is_tagged and image in self._upstream.pushed.get(image.tag, ()) and not self._namings(tag)
+        in_registry = (*self._upstream.pushed.get(image.tag, ()), self._upstream.for_strangers.get(image.tag))
+        return is_tagged and image in in_registry and not self._namings(tag)
 
     def _namings(self, tag: str) -> list[Answered]:
         """The registry's resolutions of a tag, except for those that have gone with a replaced node."""
@@ -267,10 +271,16 @@ class Parity:
             states = self._states_since(began - VERDICT_SECONDS - REPEAT_SECONDS)
             fresh = [(state, state.rights_of(one, scope)) for state in states for one in undenied]
             # A fresh verdict, like the registry's own token, also covers what was pushed since.
-            if not any(one.gives_with(rights, digest) for state, rights in fresh for one in (state, upstream)):
-                raise Violation(10, f"{got}, which the registry refuses")
-        elif not self._is_imported(visit, scope, digest):
+            if any(one.gives_with(rights, digest) for state, rights in fresh for one in (state, upstream)):
+                return
+            self._world.excuse(Violation(10, f"{got}, which the registry refuses"), self._limit_of_reuse(node, began))
+        if not self._is_imported(visit, scope, digest):
             self._check_by_verdicts(visit, users, scope, digest, began, got)
+
+    def _limit_of_reuse(self, node: str, began: float) -> Limit | None:
+        """An outage has just ended, so its rules apply."""
+        was_down = any(state.outage_for(node) for state in self._states_since(began - REUSE_SECONDS))
+        return first_of({Limit.REPEATED_IN_OUTAGE: was_down})
 
     def _check_by_verdicts(
         self, visit: Visit, users: set[str | None], scope: str, digest: str, began: float, got: str
@@ -362,10 +372,12 @@ class Parity:
                 for state in states
                 for one in (users if got else users[:1])
             }
-            if got not in outcomes and not (got is None and self._upstream.without_egress):
-                raise Violation(10, f"{what}, but without peerd {outcomes}")
-            self._world.counts["a download has ended as without peerd"] += 1
-        elif got is not None:
+            if got in outcomes or (got is None and self._upstream.without_egress):
+                self._world.counts["a download has ended as without peerd"] += 1
+                return
+            violation = Violation(10, f"{what}, but without peerd {outcomes}")
+            self._world.excuse(violation, got and self._limit_of_reuse(node, began))
+        if got is not None:
             newest = [self._newest_verdict(node, one, scope, began) for one in users]
             if not any(one.is_allowed for one in newest if one):
                 raise Violation(11, f"{what}, although upstream's newest verdict does not allow that")
