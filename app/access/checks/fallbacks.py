@@ -228,7 +228,9 @@ class Fallbacks:
         """
         host = request.location.host
         logins = {one for one in (request.client, identity) if one != ANONYMOUS and not one.is_node}
-        if host in self._failing_for_all or not any([await lookup.has_failed_login(one) for one in logins]):
+        if not any([await lookup.has_failed_login(one) for one in logins]):
+            return False
+        if host in self._failing_for_all and not request.begins_pull:
             return False
         try:
             async with asyncio.timeout(ANONYMOUS_SECONDS):
@@ -237,6 +239,7 @@ class Fallbacks:
             if isinstance(error, TimeoutError) or not is_refusal(error):
                 self._failing_for_all[host] = None
                 return False
+        self._failing_for_all.pop(host, None)
         return True
 
 

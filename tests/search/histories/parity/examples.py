@@ -97,6 +97,14 @@ EXAMPLES = {
         _step("lock", "ann"),
         *(_start("b", "ann", tag) for tag in (PRIVATE, f"{BLUE}:1")),
     ),
+    "locked-account-pulls-just-after-an-outage": _history(
+        _start("a", "alice", PRIVATE, 4),
+        _step("lock", "alice"),
+        OUTAGE,
+        _step("start_pod_by_digest", "a", "alice", PRIVATE),
+        _step("outage", None),
+        _start("a", "alice", PRIVATE),
+    ),
     "wrong-password-for-a-public-image": _history(_step("expire", "bob"), _start("a", "bob", PUBLIC)),
     "one-manifest-is-blocked": _history(
         _start("a", None, PUBLIC),
