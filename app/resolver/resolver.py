@@ -263,16 +263,18 @@ class Resolver:
             known += await metadata_source.resolutions(name) if thorough else [await metadata_source.resolve(name)]
         return sorted(filter(None, known), key=lambda one: one.seen_at, reverse=True)
 
-    async def last_known(self, name: Name, usable: Usable = _always, *, is_here: Usable = _never) -> Resolution | None:
+    async def last_known(
+        self, name: Name, usable: Usable = _always, *, is_here: Usable = _never, thorough: bool = False
+    ) -> Resolution | None:
         """Return the last known resolution of a name for use in an outage, however old it is; None if none is `usable`.
 
         The candidates come from this node, its containerd and other nodes. The newest wins, but versions that are known
         to be complete come first if some node stores the name for the keep list. The complete versions are then the
         keep list's versions, and those for which `is_here` returns True. `is_here` also checks that the client may read
-        the version.
+        the version. Several peers are asked if `thorough` is set, or if the first one's version is not usable.
         """
         own = self._table.get(name)
-        heard = await self.known(name)
+        heard = await self.known(name, thorough=thorough)
         # Ask thoroughly, because one keeper may have missed the newest version.
         kept = await self.known(Name.of_kept(name), thorough=True)
         # A node that knew no other keeper may have taken a login page for the file.
@@ -289,7 +291,7 @@ class Resolver:
                 if may_replace and found != self._table.get(name) == own:
                     await self._save(name, found)
                 return found
-        return None
+        return await self.last_known(name, usable, is_here=is_here, thorough=True) if heard and not thorough else None
 
     def age_seconds(self, resolution: Resolution) -> float:
         """Return how long ago upstream gave a resolution. Never negative, even if a peer's clock is ahead."""

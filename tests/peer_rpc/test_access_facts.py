@@ -8,6 +8,7 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 
 from app.access.records.peers import Question, Report
+from app.cache import advertised
 from app.content.key import ContentKey
 from app.content.names import Name, Resolution
 from app.errors import SourceUnavailable
@@ -19,6 +20,7 @@ from app.swarm.client import Peers
 from app.swarm.policy import Bitfields, Delays, LiveMembers, Ranking
 from app.swarm.policy.deadline import RESPONSE_SECONDS, RESPONSE_SECONDS_MIN
 from app.swarm.policy.owners import chunk_hash
+from peerd_gossip import key_hash
 from tests.support.virtual_time import in_virtual_time
 from tests.swarm.members import NAME, TAG, Gossip, members
 
@@ -115,6 +117,16 @@ async def test_each_version_is_found_if_keepers_keep_different_ones(seed: int) -
     client = Mock(call=AsyncMock(side_effect=lambda member, *_: kept[member]))
     peers = Peers(Gossip(nodes), client, Ranking(float, rng), Bitfields(rng), metrics=Metrics(me.name))
     assert {one.seen_at for one in await peers.resolutions(NAME)} == {10.0, 20.0, 30.0}
+
+
+async def test_node_that_still_has_the_image_is_asked_however_many_remember_its_tag() -> None:
+    me, *others = nodes = members(200)
+    rng, gossip = random.Random(1), Gossip(nodes)
+    tag, image = (key_hash(advertised.name(one.identity)) for one in (NAME, Name.of_pulled(NAME)))
+    gossip.holders = lambda key: {tag: others, image: others[-1:]}.get(key, [])
+    client = Mock(call=AsyncMock(side_effect=lambda member, *_: Resolution(2 if member == others[-1] else 1)))
+    peers = Peers(gossip, client, Ranking(float, rng), Bitfields(rng), metrics=Metrics(me.name))
+    assert Resolution(2) in await peers.resolutions(NAME)
 
 
 async def test_only_keeper_is_asked_in_an_outage_although_it_has_just_failed() -> None:

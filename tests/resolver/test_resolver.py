@@ -124,6 +124,18 @@ async def test_last_known_is_the_newest_that_is_usable(world: World) -> None:
     assert await world.resolver.last_known(NAME, usable) == world.resolver.remembered(NAME) == NEW
 
 
+async def test_further_peers_are_asked_if_the_version_of_the_first_is_gone(world: World) -> None:
+    class Peers(Knows):
+        async def resolutions(self, name: Name) -> list[Resolution]:
+            return [OLD, NEW] if name == NAME else []
+
+    async def usable(resolution: Resolution) -> bool:
+        return resolution != OLD
+
+    world.metadata_sources.append(Peers(OLD))
+    assert await world.resolver.last_known(NAME, usable) == NEW
+
+
 async def test_kept_version_comes_before_one_that_was_only_heard_of(world: World) -> None:
     world.resolver.set_kept({NAME: replace(NEW, seen_at=world.now - 5)})
     await world.resolve()

@@ -197,10 +197,14 @@ class Peers:
     async def resolutions(self, name: Name) -> list[Resolution]:
         """Ask several peers what the tag or URL `name` resolves to, and return all of their responses.
 
-        A few peers that keep the content permanently are among those asked, if there are any (`with_keepers`).
+        A few peers that keep the content permanently are among those asked, if there are any (`with_keepers`). So are a
+        few whose containerd still has an image with that tag. Other peers may have resolved it long ago.
         """
         texts, path = [advertised.name(name.identity)], protocol.name_path(name)
-        asked = self.with_keepers(self.holders(texts, path)[:ASKED_MAX], texts, path)
+        with_image = set(self.advertising([advertised.name(Name.of_pulled(name).identity)]))
+        current = self.best((one for one in self.advertising(texts) if one in with_image), path)
+        chosen = dict.fromkeys([*current[:ASKED_MAX], *self.holders(texts, path)[:ASKED_MAX]])
+        asked = self.with_keepers(list(chosen), texts, path)
         return await asking.each(asked, lambda member: self.document(member, path, Resolution.from_json))
 
     async def _ask(self, texts: Sequence[str], path: str, read: Callable[[bytes], T]) -> T | None:
