@@ -8,7 +8,9 @@ import pytest
 from app.access.background.skipped_layers import BATCH_MAX, REQUESTS_AT_ONCE
 from app.access.outages import BACKGROUND_SECONDS
 from app.access.records.peers import Question
+from app.access.records.store import now_ms
 from app.access.rules.decision import ANONYMOUS, Identity
+from app.access.rules.facts import PUBLIC, Outcome, Verdict
 from app.containerd.store.inventory import ImageRecord, ShareRule, SourceRepository, StoredBlob, take_inventory
 from app.content.digest import Digest
 from app.content.key import ContentKey
@@ -89,18 +91,38 @@ async def test_public_copy_of_a_private_manifest_does_not_open_its_layers(author
     assert not await node.admits(LAYER)
 
 
-@pytest.mark.parametrize("is_forged", [False, True], ids=["honest", "forged"])
-async def test_only_the_first_pull_costs_a_request_for_a_skipped_layer(
-    authorizers: Authorizers, is_forged: bool
-) -> None:
+async def test_only_the_first_pull_costs_a_request_for_a_skipped_layer(authorizers: Authorizers) -> None:
     node = authorizers.node()
-    authorizers.registry.sizes, authorizers.registry.lacks = {ALICE: SIZE}, {LAYER} if is_forged else set()
+    authorizers.registry.sizes = {ALICE: SIZE}
     await get_manifest(authorizers, node, ALICE)
     assert authorizers.registry.asked == [ANONYMOUS, ALICE], "containerd has no other image, so it skips nothing"
     node.hold(WITH_DISCARDED_LAYER)
     for _ in range(3):
         await get_manifest(authorizers, node, ALICE)
         assert authorizers.registry.asked == [ANONYMOUS, ALICE, ALICE]
+
+
+async def test_refused_layer_is_requested_again_only_for_a_pull_of_its_image(authorizers: Authorizers) -> None:
+    node = authorizers.node()
+    authorizers.registry.sizes, authorizers.registry.lacks = {ALICE: SIZE}, {LAYER}
+    node.hold(WITH_SKIPPED_LAYER)
+    await get_manifest(authorizers, node, ALICE)
+    authorizers.registry.lacks = set()
+
+    await get_manifest(authorizers, node, ALICE, is_pull=False)
+    assert not await node.may_copy(LAYER)
+    await get_manifest(authorizers, node, ALICE)
+    assert await node.may_copy(LAYER)
+
+
+async def test_node_asks_itself_if_the_denial_of_its_peer_has_ended(authorizers: Authorizers) -> None:
+    node, denial = authorizers.node(), Verdict(PUBLIC, Outcome.DENIED, now_ms())
+    authorizers.accept(ANONYMOUS)
+    node.hold(WITH_SKIPPED_LAYER)
+    with patch.object(node.facts.peers, "public_facts", return_value=[denial]):
+        await get_manifest(authorizers, node, ANONYMOUS)
+    authorizers.begin_outage()
+    assert await node.admits(LAYER)
 
 
 async def test_what_a_peer_knows_costs_no_request_and_outlasts_that_peer(authorizers: Authorizers) -> None:

@@ -47,8 +47,8 @@ BATCH_MAX = 128
 image with more layers cannot run, so a longer manifest must not cost more requests or memory."""
 
 PARTS_MAX = 4096
-"""How many parts may wait for the registry. It is also how many refused parts are remembered, so as not to repeat
-them."""
+"""How many parts may wait for the registry. It is also how many refused parts are remembered, so as to repeat
+them only for a pull of their own image."""
 
 REQUESTS_AT_ONCE = 4
 
@@ -81,6 +81,8 @@ class SkippedParts:
             listed = children(found.data, found.media_type)[: BATCH_MAX + 1]
             self._pulls[scope, found.digest] = frozenset(one.digest for one in listed if not one.is_document)
             parts += self._in_containerd(location, {found.digest, *(one.digest for one in listed)})
+            for part in parts:  # A 404 may have been a denial that has ended since.
+                self._refused.pop(part, None)
             parts += self._in_other_pulls(location)
         for image in self._local.images().get(scope, ()):
             if len(parts) < PARTS_MAX and self._settled.get(image.location) != image:

@@ -32,7 +32,7 @@ from app.access.request import (
     check_size,
 )
 from app.access.rules.decision import ANONYMOUS, Identity, Knowledge, current_proof, is_refusal
-from app.access.rules.facts import PUBLIC, SOME_CREDENTIAL, UNDATED, content_id
+from app.access.rules.facts import PUBLIC, SOME_CREDENTIAL, UNDATED, Facts, content_id
 from app.access.rules.policy import AccessPolicy
 from app.content.location import BlobInRegistry, FileAtUrl, Login, ManifestInRegistry
 from app.content.names import Name
@@ -215,7 +215,9 @@ class Authorizer:
         asks_peer = self.policy.shares_results and not alone
         if asks_peer and (theirs := await self.facts.peers.public_facts(request.location)) is not None:
             self.facts.add_dated(request.scope, theirs)
-            return
+            # A peer that knows of a denial does not ask, but that denial may have ended.
+            if self.facts.of(request.scope).denies(PUBLIC) or not Facts(theirs).denies(PUBLIC):
+                return
         await self._record(request, ANONYMOUS, await self._ask(request, lookup, ANONYMOUS, Login()))
 
     # Asking upstream
