@@ -127,7 +127,7 @@ class WorldOfParity(World):
 
     async def start_with_many_passwords(self, name: str, person: str, tag: str) -> None:
         """As a cloud's short-lived logins do. Nodes may forget all but the last of these."""
-        before = self._tried.copy()
+        before = {one: None for one in self._tried if not (one[0] or "").startswith(person)}
         for _ in range(MANY_PASSWORDS):
             await self.rotate(person)
             self._tried = before.copy()
