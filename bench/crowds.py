@@ -8,15 +8,14 @@ In the crowd `cells`, the nodes form two levels of cells, as a thousand would. W
 that version. In the crowd `one-core`, nodes, clients and the registry share one core. It may take any time. In the
 crowds with holders, further nodes have pulled the image before. In `slow-holder`, that node then sends slowly.
 
-`--quota CORES` slows the nodes further, with one CPU limit for all of them together. A crowd may then take any time,
-but no round may cost more than 1.2 copies.
+`--quota CORES` slows the nodes further, with one CPU limit for all of them together. A crowd may then take any time
+too. In both cases, no round may cost more than 1.2 copies.
 
 Each node gets the chart's liveness probe meanwhile. A crowd misses its goal if the kubelet would have restarted a node
 in any round.
 """
 
 import argparse
-import math
 import os
 import shlex
 import signal
@@ -95,10 +94,10 @@ CASES = {
     "slow-holder": Case(8, 40, 80, 64, layers=2, multiple_max=3.5, copies_max=1.1, holders=1, holder_link=8),
     "cells": Case(24, 16, 40, 64, multiple_max=3.0, copies_max=1.1, has_cells=True),
     "40": Case(40, 8, 40, 48, multiple_max=3.0, copies_max=1.1),
-    "one-core": Case(32, 8, 40, 48, multiple_max=math.inf, copies_max=1.15, has_one_core=True),
+    "one-core": Case(32, 8, 40, 48, has_one_core=True),
 }
 MIXED_COPIES_MAX = 1.3
-QUOTA_COPIES_MAX = 1.2
+STARVED_COPIES_MAX = 1.2
 GOSSIP_SECONDS = 3.0
 """Until all nodes know what the holders have."""
 
@@ -162,13 +161,13 @@ def in_turn(case: Case, programs: Sequence[Path | None], half: Path | None, prob
 def goals(case: Case, rounds: Sequence[Measured], probe: Probe, *, is_mixed: bool) -> Iterator[bool]:
     """Print each goal of a crowd, and yield whether it is met."""
     result = median(case, rounds)
-    if case.quota is None:
-        if case.link is not None and case.multiple_max < math.inf:
+    if case.quota is None and not case.has_one_core:
+        if case.link is not None:
             seconds = result.crowd.slowest - unavoidable_seconds(case.nodes * case.size * MIB, is_cached=True)
             yield check("net time relative to the link", multiple(case, seconds), at_most=case.multiple_max)
         yield check("copies", result.crowd.copies, at_most=MIXED_COPIES_MAX if is_mixed else case.copies_max)
     else:
-        yield check("copies of the worst round", max(one.crowd.copies for one in rounds), at_most=QUOTA_COPIES_MAX)
+        yield check("copies of the worst round", max(one.crowd.copies for one in rounds), at_most=STARVED_COPIES_MAX)
     yield check("failed probes in a row", result.failed_probes, at_most=probe.failure_threshold - 1)
 
 
