@@ -265,6 +265,9 @@ class Tokens:
                 self._challenges.pop(key, None)
                 if response.status == 401:
                     self._challenges[key] = replace(response, body=None)
+            if response.status == 404 and scope.client_credential is None and not scope.client_only:
+                # The 404 may hide that the token was issued without access, which the node may have gained since.
+                self._logins.pop(self.key(scope), None)
             # A challenge for a token says nothing about a password that was sent along.
             if hop.url == scope.url and Credential.from_basic(hop.authorization) and token_server(response) is None:
                 self._note_login(scope, has_failed=response.status == 429)

@@ -188,6 +188,16 @@ EXAMPLES = {
         _step("start_pod_by_digest", "a", None, MISTAKE),
         has_tokens=False,
     ),
+    "token-of-the-node-was-issued-without-access": replace(
+        _history(
+            _step("make_private", FREE),
+            _start("a", None, MISTAKE),
+            _step("make_public", FREE, then=5),
+            _start("a", None, MISTAKE),
+            with_credential="abc",
+        ),
+        refusal=404,
+    ),
     "debug-build-is-imported": _history(_start("a", None, PUBLIC, 4), _step("import_image", "b", PUBLIC)),
     "image-gets-another-tag-in-containerd": _history(
         _start("a", None, PUBLIC), _start("b", None, f"{OPEN}:1", 4), _step("retag", "b", f"{OPEN}:1", PUBLIC)
