@@ -111,10 +111,11 @@ class Registries(Upstream):
     def tagged(self, tag: str, rights: _Rights, node: str | None) -> Version | None:
         if repository_of(tag) == GROUP and not rights.is_member:
             return self.for_strangers.get(tag)
-        return self.tags_for(node).get(tag)
+        return self.outdated.get(node, self.tags).get(tag)
 
     def tags_for(self, node: str | None) -> dict[str, Version]:
-        return self.outdated.get(node, self.tags)
+        """Those whose images still exist."""
+        return {tag: image for tag, image in self.outdated.get(node, self.tags).items() if image in self.versions}
 
     def contains(self, scope: str, digest: str, user: str | None) -> bool:
         return self._shows(self.rights_of(user, scope), digest)

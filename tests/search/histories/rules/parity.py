@@ -139,8 +139,7 @@ class Parity:
         """containerd's fallback to the registry hides each failure of peerd from rule 10."""
         upstream = self._upstream
         is_recovering = began < upstream.outage_at + VERDICT_SECONDS or not self._world.is_settled
-        failures = (upstream.failed_connections.get(one, ()) for one in upstream.without_egress)
-        have_noticed = all(any(began - DECLINE_SECONDS < at < began for at in some) for some in failures)
+        have_noticed = all(self._has_noticed(self._world.machines[one], began) for one in upstream.without_egress)
         if is_recovering or not (have_noticed and visit.is_undisturbed):
             return
         if pull.from_registry and not self._was_refused_lately(pull, began):
@@ -150,6 +149,11 @@ class Parity:
         is_locked = upstream.failed_logins[visit.user] > FAILED_LOGINS_MAX
         if (seconds := time.monotonic() - began) > PULL_SECONDS + BUSY_SECONDS * is_locked:
             raise Violation(12, f"{what}, but only after {seconds:.1f} s")
+
+    def _has_noticed(self, machine: Machine, before: float) -> bool:
+        """Whether the node that runs on a machine without egress has lately failed to connect."""
+        since = max(before - DECLINE_SECONDS, machine.process.started_at if machine.process else -math.inf)
+        return any(since < at < before for at in self._upstream.failed_connections.get(machine.name, ()))
 
     def _was_refused_lately(self, pull: Pull, began: float) -> bool:
         """Whether a node may still remember that it did not get something in this repository."""
