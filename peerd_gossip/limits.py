@@ -11,6 +11,9 @@ from dataclasses import dataclass
 ROUNDS_OF_1000 = 5
 """Number of rounds in which news reaches 1,000 members when each member sends it to 4 others."""
 
+LATE_S, REST_TIMES, REST_S_MAX = 0.05, 20, 10.0
+"""See `Limits.rest_after`."""
+
 
 @dataclass(frozen=True, slots=True)
 class Limits:
@@ -75,6 +78,13 @@ class Limits:
         """
         rounds = max(2, math.ceil(math.log(others + 1, self.fanout + 1)))
         return self.interval_s * max(1.0, ROUNDS_OF_1000 / rounds)
+
+    def rest_after(self, late_s: float) -> float:
+        """Return by how many seconds to postpone the next round or push/pull, after one that was `late_s` late.
+
+        A member whose timers are late is short of CPU time. At the usual rate, gossip would take much of what is left.
+        """
+        return min(REST_TIMES * late_s, REST_S_MAX) if late_s > LATE_S else 0.0
 
     def is_crowd(self, changed: int, others: int) -> bool:
         """Return whether so many members have changed their filters that the next round of rumours should wait.

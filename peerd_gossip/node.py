@@ -317,11 +317,12 @@ class Gossip:
     async def _drive(self) -> None:
         """Run the main loop: send the messages that are due, handle events, and wait for a deadline or a change."""
         purge_at = self._clock() + PURGE_S
+        due_at = math.inf
         while True:
             self._wake.clear()
             self._apply_changes()
             now = self._clock()
-            for target, message in self._replica.messages_to_send(now=now):
+            for target, message in self._replica.messages_to_send(now=now, late_s=now - due_at):
                 member = self._roster.by_id(target)
                 if member is not None:
                     self._transport.send(member, message)
@@ -329,7 +330,8 @@ class Gossip:
             if now >= purge_at:
                 self._roster.purge(now=now)
                 purge_at = now + PURGE_S
-            await sleep_until_set(self._wake, max(self._replica.next_deadline() - self._clock(), 0.001))
+            due_at = max(self._replica.next_deadline(), self._clock() + 0.001)
+            await sleep_until_set(self._wake, due_at - self._clock())
 
     def _handle_events(self) -> None:
         for event in self._replica.events():

@@ -379,14 +379,17 @@ class Replica:
 
     # Output
 
-    def messages_to_send(self, *, now: float) -> list[tuple[MemberId, Message]]:
-        """Return all messages to send now, with their receivers."""
+    def messages_to_send(self, *, now: float, late_s: float = 0.0) -> list[tuple[MemberId, Message]]:
+        """Return all messages to send now, with their receivers. `late_s` is how long ago `next_deadline` has passed."""
         if not self._leaving:
+            rest_s = self._limits.rest_after(late_s)
             self._request_missing(now)
             if now >= self._next_round and (self.publisher.pending or self._rumours):
                 self._round(now)
+                self._next_round += rest_s
             if now >= self._next_exchange:
                 self._exchange(now)
+                self._next_exchange += rest_s
             if now >= self._next_partner:
                 self._partners.change(self._others)
                 self._next_partner = now + self._jittered(self._limits.partner_s)

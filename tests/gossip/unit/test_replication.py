@@ -331,6 +331,15 @@ def test_checksum_of_one_bucket_changes_per_member() -> None:
     assert [place for place in range(BUCKETS) if before[place] != after[place]] == [A % BUCKETS]
 
 
+@pytest.mark.parametrize(("late_s", "rest_s"), [(0.01, 0.0), (0.2, 4.0), (3600.0, 10.0)])
+def test_rounds_are_rarer_while_timers_are_late(late_s: float, rest_s: float) -> None:
+    node = Node(A)
+    node.now += 10
+    node.replica.publisher.advertise([KEY])
+    assert node.replica.messages_to_send(now=node.now, late_s=late_s), "the round that is due is not postponed"
+    assert node.replica.next_deadline() == pytest.approx(node.now + NO_PUSH_PULL.interval_between(1) + rest_s)
+
+
 @pytest.mark.parametrize(("members", "changed", "times"), [(24, 3, 1), (24, 4, 4), (200, 20, 1), (200, 25, 4)])
 def test_rounds_are_rarer_while_a_crowd_has_news(members: int, changed: int, times: int) -> None:
     others = [MemberId(A + number) for number in range(members)]
