@@ -64,8 +64,13 @@ class SourceUnavailable(SourceError):
 class FetchDeferred(SourceError):
     """The fetch was postponed or cut short, for example because the sources are busy. This is no failure.
 
-    A client that needs the bytes starts a new fetch, and the prefetcher tries again after a pause.
+    A client that needs the bytes starts a new fetch, and the prefetcher tries again after a pause of at least
+    `pause_seconds`.
     """
+
+    def __init__(self, message: str, *, pause_seconds: float = 0.0) -> None:
+        super().__init__(message)
+        self.pause_seconds = pause_seconds
 
 
 class TooManyConnections(SourceError):

@@ -85,6 +85,10 @@ def _is_postponed(fill: Fill) -> bool:
     return isinstance(fill.error, FetchDeferred) and not isinstance(fill.error, Unwatched)
 
 
+def _asked_pause(fill: Fill) -> float:
+    return fill.error.pause_seconds if isinstance(fill.error, FetchDeferred) else 0.0
+
+
 def _is_denied(fill: Fill) -> bool:
     return isinstance(fill.error, UpstreamDenied | UpstreamRejected)
 
@@ -300,7 +304,7 @@ class Prefetcher:
                     fill = await self._fetch_next(entry, wanted, postponed) if wanted else None
                     # Pause while holding the turn. Otherwise other workers would continue to ask the busy peers.
                     if fill is not None and _is_postponed(fill):
-                        await asyncio.sleep(busy_seconds(postponed, self._fetch_seconds))
+                        await asyncio.sleep(max(busy_seconds(postponed, self._fetch_seconds), _asked_pause(fill)))
             # If other fetches have planned all chunks, wait for one to end: it may leave some of its chunks unfetched.
             fill = fill or await self._downloader.any_fetch_ended(entry)
             plan.progressed.set()

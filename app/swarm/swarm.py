@@ -127,6 +127,7 @@ class Swarm:
             others=lambda: self.others(content),
             is_occupied=self._peers.ranking.is_occupied,
             timeout_min=self._peers.delays.timeout,
+            rest=self._peers.delays.rest,
         )
 
     def _peer_candidates(self, view: "_ClusterView", selector: PeerSelector, demand: Demand) -> Iterator[Candidate]:
@@ -143,7 +144,8 @@ class Swarm:
             step = selector.next()
             self._discovery_duration.observe(time.perf_counter() - began)
             if isinstance(step, Postpone):
-                raise FetchDeferred(f"chunk {selector.chunk} of {view.content.key}: the nodes that have it are busy")
+                message = f"chunk {selector.chunk} of {view.content.key}: the nodes that have it are busy"
+                raise FetchDeferred(message, pause_seconds=step.delay)
             if not isinstance(step, Ask):
                 return
             if (candidate := self._candidate(step, view, selector, demand)) is None:

@@ -120,6 +120,17 @@ def test_own_starvation_outweighs_quick_responses_and_fades() -> None:
     assert recent.timeout() == SECONDS_MAX
 
 
+@pytest.mark.parametrize(("starved_seconds", "rests"), [(0.0, [0, 0, 0, 0, 0, 0]), (1000.0, [0, 1, 3, 7, 10, 0])])
+def test_only_an_overloaded_node_rests_longer_the_longer_it_waits(starved_seconds: float, rests: list[float]) -> None:
+    delays, found = Delays(clock := Clock()), []
+    delays.starved(starved_seconds)
+    for _ in range(5):
+        found.append(delays.rest())
+        clock.now += found[-1] + 1
+    delays.got_bytes()
+    assert [*found, delays.rest()] == pytest.approx(rests)
+
+
 def test_past_overload_is_forgotten() -> None:
     assert given_up_after([1.0] * 32, age=SAMPLE_SECONDS) == pytest.approx(RESPONSE_SECONDS, abs=CHECK_SECONDS)
 

@@ -56,6 +56,17 @@ def test_a_failed_lease_holder_is_reported_to_the_owner() -> None:
     assert asking.without() == {first}
 
 
+@pytest.mark.parametrize("awaited", [True, False])
+@pytest.mark.parametrize(("kind", "rests"), [(ReplyKind.COMING, True), (ReplyKind.BUSY, False)])
+def test_node_rests_only_while_no_peer_has_the_chunk(awaited: bool, kind: ReplyKind, rests: bool) -> None:
+    asking = replace(selector(FakeView(seen_from(ME, FIVE)), awaited=awaited), rest=lambda: 10.0)
+    asking.next()
+    asking.answered(OWNER.name, Reply(kind))
+    step = asking.next()
+    assert isinstance(step, Ask if awaited else Postpone)
+    assert (step.delay == 10.0) is rests
+
+
 def test_known_holders_are_asked_before_the_owner() -> None:
     asking = selector(FakeView(seen_from(ME, FIVE), known=["node-4"], whole=["node-1"]))
     assert [asking.next(), asking.next()] == [Ask("node-4", role("node-4")), Ask("node-1", role("node-1"))]

@@ -157,6 +157,8 @@ class Peers:
 
     def _count(self, member: Member, received: int) -> None:
         self._received(received)
+        if received:
+            self.delays.got_bytes()
         if member.zone != self.gossip.me.zone:
             self.metrics.cross_zone_bytes.labels("received").inc(received)
 

@@ -43,6 +43,9 @@ and so on."""
 STARVED_SECONDS_MIN = 1.0
 """This node counts as starved while its recent waits for CPU time add up to this many seconds."""
 
+REST_SHARE = 0.5
+"""The longest pause of `Delays.rest`, as a share of the timeout."""
+
 NEXT_SECONDS, NEXT_SHARE = 0.25, 0.25
 
 CONNECT_SECONDS_MIN, CONNECT_SECONDS_MAX = 0.3, 1.0
@@ -64,6 +67,7 @@ class Delays:
         self._paces: dict[str, tuple[float, float]] = {}
         self._far: frozenset[str] = frozenset()
         self._starved = 0.0, -math.inf
+        self._waiting_since = math.inf
 
     def add(self, seconds: float) -> None:
         """Record a delay: a response began after `seconds`, or a timer of this node fired that much too late."""
@@ -117,6 +121,20 @@ class Delays:
         recent = _recent(self._delays, self._clock())
         are_late = len(recent) >= OVERLOAD_SAMPLES_MIN and _upper_quartile(recent) >= OVERLOAD_SECONDS
         return are_late or self.is_starved()
+
+    def got_bytes(self) -> None:
+        """Record that a peer has sent bytes of a blob."""
+        self._waiting_since = math.inf
+
+    def rest(self) -> float:
+        """Record that no peer has a wanted chunk yet, and return for how many seconds not to ask them again.
+
+        Under overload, that is as long as this node has already waited in vain. Otherwise the requests of the waiting
+        nodes take the CPU time that the few downloading nodes need.
+        """
+        now = self._clock()
+        self._waiting_since = min(self._waiting_since, now) if self.is_overloaded() else math.inf
+        return max(0.0, min(now - self._waiting_since, REST_SHARE * self.timeout()))
 
     def are_most_late(self) -> bool:
         """Return whether more than three quarters of the recent responses were late.

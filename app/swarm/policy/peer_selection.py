@@ -73,7 +73,12 @@ class AskUpstream:
 
 @dataclass(frozen=True, slots=True)
 class Postpone:
-    """The step of fetching another chunk first, because no client waits for this chunk and no peer can send it now."""
+    """The step of fetching another chunk first, because no client waits for this chunk and no peer can send it now.
+
+    That fetch must wait for at least `delay` seconds.
+    """
+
+    delay: float = 0.0
 
 
 Step = Ask | AskUpstream | Postpone
@@ -138,6 +143,7 @@ class PeerSelector:
             download from upstream.
         by_cells: whether to ask the owners of this node's cells (groups of nodes in a large zone) first.
         timeout_min: returns the minimum for timeouts under the current load, in seconds (`Delays.timeout`).
+        rest: returns the shortest pause after a round in which no peer had the chunk yet (`Delays.rest`).
         others: returns how many other nodes fetch the blob.
         is_occupied: returns whether a request to a peer is already running on a possibly slow link.
         deadline: provides the timeout for the next request.
@@ -151,6 +157,7 @@ class PeerSelector:
     is_thorough: bool = True
     by_cells: bool = True
     timeout_min: Callable[[], float] = lambda: 0.0
+    rest: Callable[[], float] = lambda: 0.0
     others: Callable[[], int] = lambda: 0
     is_occupied: Callable[[str], bool] = lambda _member: False
     deadline: Deadline = field(default_factory=Deadline)
@@ -174,13 +181,16 @@ class PeerSelector:
             if not found_holder and self._can_postpone() and self._leases.depends_on_failing():
                 return Postpone()
             if ask is not None:
-                return Postpone() if self._should_spare(ask.member) else ask
+                return Postpone(self._rest_seconds()) if self._should_spare(ask.member) else ask
             # This round has no node left to ask.
             if not self._expects_chunk_from_peer():
                 return AskUpstream()
             if not self._is_waited_for():
-                return Postpone()
+                return Postpone(self._rest_seconds())
             self._begin_round()
+
+    def _rest_seconds(self) -> float:
+        return self.rest() if self._round.is_coming and not self._round.has_busy_holder else 0.0
 
     def _can_postpone(self) -> bool:
         """Return whether this node may fetch another chunk first.
@@ -299,9 +309,9 @@ class PeerSelector:
 
     def _begin_round(self) -> None:
         pause = backoff_seconds(self._rounds, first=ROUND_SECONDS, longest=ROUND_SECONDS_MAX)
-        self._round = _Round(pause)
+        self._round = _Round(max(pause, self._rest_seconds()))
         self._rounds += 1
-        self._stalls.waited(pause)
+        self._stalls.waited(pause)  # Without the rest, or an overload would look like a stall.
 
     def _next_member(self) -> Ask | None:
         """Return the next request of this round, or None if no node is left to ask.
