@@ -7,7 +7,7 @@ response. The result is a version of the content, which the caller then opens.
 
 import asyncio
 import time
-from collections.abc import Hashable, Iterable
+from collections.abc import Hashable, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import partial
@@ -57,8 +57,12 @@ STILL_PUBLIC_MS = 3_600_000
 """After this time, a pull with a secret checks again whether its repository is public. Otherwise a repository that has
 become private would stay public in outages, as long as all pulls have a secret."""
 
-_TOO_SLOW = "upstream did not answer an anonymous request in time"
 _NOT_AUTHORIZED = (UpstreamDenied, ContentUnknown, UpstreamUnavailable, UpstreamForbidden, SourceLied, Inconclusive)
+
+
+class _TooSlow(UpstreamUnavailable):
+    def __init__(self) -> None:
+        super().__init__("upstream did not answer an anonymous request in time")
 
 
 @dataclass(frozen=True, slots=True)
@@ -192,7 +196,7 @@ class Authorizer:
                 async with asyncio.timeout(seconds):
                     await self.ask_if_public(request, lookup)
         except TimeoutError:
-            return UpstreamUnavailable(_TOO_SLOW)
+            return _TooSlow()
         except PeerdError as error:
             return without_frames(error)
         return None
@@ -260,7 +264,7 @@ class Authorizer:
                 async with asyncio.timeout(ANONYMOUS_SECONDS if identity == ANONYMOUS != identities[-1] else None):
                     response = await self._ask(request, lookup, identity, self._login(request, identity))
             except TimeoutError:
-                errors[identity] = UpstreamUnavailable(_TOO_SLOW)
+                errors[identity] = _TooSlow()
             except LoginWanted:
                 raise
             except _NOT_AUTHORIZED as error:
@@ -277,7 +281,7 @@ class Authorizer:
                     errors[identity] = error
         failure = lookup.error_for(request.client, errors)
         if any(isinstance(one, UpstreamUnavailable | UpstreamBlocked | SourceLied) for one in errors.values()):
-            raise NoUsableResponse(failure, is_outage=isinstance(errors.get(ANONYMOUS), UpstreamDown))
+            raise NoUsableResponse(failure, is_outage=_is_outage(errors))
         raise failure
 
     def _login(self, request: AccessRequest[Any], identity: Identity) -> Login:
@@ -371,6 +375,15 @@ class Authorizer:
         if self.policy.uses_records:
             date = int((time.time() - response.age_seconds) * 1000)
             await self.facts.record_allowed(request, identity, version, date)
+
+
+def _is_outage(errors: Mapping[Identity, PeerdError]) -> bool:
+    """Return whether upstream is down. A client may have caused the failure of its own credential.
+
+    An anonymous request is given up early if the node credential is still to be tried, which then decides.
+    """
+    anonymous, of_node = errors.get(ANONYMOUS), (error for identity, error in errors.items() if identity.is_node)
+    return isinstance(next(of_node, None) if isinstance(anonymous, _TooSlow) else anonymous, UpstreamDown)
 
 
 async def with_node_credential(request: AccessRequest[T], lookup: UpstreamLookup[T]) -> AccessRequest[T]:

@@ -227,6 +227,13 @@ EXAMPLES = {
     "import-is-shared-in-an-air-gap": _history(
         OUTAGE, _step("import_image", "a", UNKNOWN_TAG, then=4), _start("b", None, UNKNOWN_TAG), is_air_gapped=True
     ),
+    "registry-hangs-for-the-node-credential-in-an-air-gap": _history(
+        _step("outage", HANGS),
+        _step("import_image", "b", UNKNOWN_TAG, then=4),
+        _start("a", None, UNKNOWN_TAG),
+        with_credential="a",
+        is_air_gapped=True,
+    ),
     "cache-has-the-leak-of-an-earlier-release": _history(
         _start("a", "alice", PRIVATE),
         _step("upgrade_with_leak", "a", PRIVATE, then=6),
