@@ -104,8 +104,10 @@ class ClusterFacts:
     async def needs_login(self, location: ManifestInRegistry) -> bool:
         """See `Origins`. A pull with a secret must find that out anyway, and no peer then tries a download in vain."""
         scope = scope_of(location)
-        if location.authorization is not None and not self.of(scope).verdicts(PUBLIC):
-            self.add_dated(scope, await self.peers.public_facts(location) or ())
+        is_open = location.authorization is not None and not self.of(scope).verdicts(PUBLIC)
+        if is_open and (theirs := await self.peers.public_facts(location)) is not None:
+            self.add_dated(scope, theirs)
+            return not Facts(theirs).allows(PUBLIC)  # A registry may deny with a 404, which leaves no verdict.
         return self.of(scope).denies(PUBLIC)
 
     # During an outage
