@@ -213,6 +213,7 @@ async def agent_running(config: SerfConfig, name: str, tags: Mapping[str, str]) 
         process = await asyncio.create_subprocess_exec(
             setpriv, "--pdeathsig", "KILL", serf, "agent", "-config-file", f"/proc/self/fd/{file}",
             pass_fds=[file],
+            env=os.environ | {"GOMAXPROCS": "1"},  # further threads of Go would spin, which a busy node cannot afford
             stdin=asyncio.subprocess.DEVNULL,
             stdout=asyncio.subprocess.PIPE,
             stderr=asyncio.subprocess.STDOUT,

@@ -30,6 +30,9 @@ from peerd_gossip.membership.serf_rpc import (
     statistics_in,
 )
 
+TIMEOUT_S = 20.0
+"""An agent that does not answer for this long is restarted. On a starved node, it may be silent for several seconds."""
+
 READ_BYTES = 64 << 10
 EVENTS_MAX = 4096
 _TOKEN_FAULTS = {
@@ -54,7 +57,7 @@ class SerfClient:
     @classmethod
     @asynccontextmanager
     async def connected(
-        cls, address: str, *, auth_key: str | None = None, timeout_s: float = 5.0
+        cls, address: str, *, auth_key: str | None = None, timeout_s: float = TIMEOUT_S
     ) -> AsyncIterator[SerfClient]:
         """Connect to the agent at `address` for this block, and authenticate if there is a key.
 
