@@ -89,6 +89,12 @@ def test_import_into_a_private_repository_is_for_its_members() -> None:
     assert readers(IMPORTED, IS_PRIVATE[0], shares_imports=True) == [ALICE]
 
 
+def test_404_is_no_refusal_of_an_import_unless_upstream_has_had_it() -> None:
+    missing = Verdict(PUBLIC, MISSING, 2, content="layer")
+    assert readers(IMPORTED, missing, shares_imports=True) == [ANYBODY]
+    assert readers(IMPORTED, missing, *IS_PUBLIC, shares_imports=True) == []
+
+
 def test_policy_opens_content_only_in_a_real_outage() -> None:
     assert decision(ANYBODY, CLOSED, is_unrestricted_by_policy=True) == Allowed(needs_outage=True)
 

@@ -10,6 +10,7 @@ from enum import StrEnum
 from typing import Final
 
 from app.access.rules.facts import (
+    ABOUT_OWN_COPY,
     ALLOWING,
     DENYING,
     IMPORTER,
@@ -228,6 +229,13 @@ def _may_read_imports(facts: Facts, client: Principals) -> bool:
     return not facts.is_private if client.presented == PUBLIC else any(map(facts.is_member, client.current))
 
 
+def _is_only_imported(known: Knowledge) -> bool:
+    """Return whether the content is a shared import that upstream is not known to have, so that a 404 is no news."""
+    shown = (one for one in known.facts.about(known.content) if isinstance(one, Contains))
+    is_at_upstream = any(one.date > UNDATED and one.shown_to not in ABOUT_OWN_COPY for one in shown)
+    return known.shares_imports and not is_at_upstream and known.facts.shown(known.content, IMPORTER) is not None
+
+
 def is_denied(known: Knowledge, client: Principals) -> bool:
     """Return whether upstream's newest response to a client, about the scope or about the content, was a refusal."""
     facts = known.facts
@@ -237,7 +245,10 @@ def is_denied(known: Knowledge, client: Principals) -> bool:
     # A keeper would take a 404 for the node credential for a deletion, but an outage may have begun before it could
     # ask.
     is_excused = (
-        known.is_deleted or (client.is_node and known.is_kept) or (client.presented == PUBLIC and known.is_ready)
+        known.is_deleted
+        or (client.is_node and known.is_kept)
+        or (client.presented == PUBLIC and known.is_ready)
+        or _is_only_imported(known)
     )
     refusing = {Outcome.REFUSED} if is_excused else {Outcome.REFUSED, Outcome.MISSING}
     for principal in client.current:
