@@ -150,7 +150,7 @@ class UpstreamLookup(ABC, Generic[T]):
     async def ask(self, identity: Identity, login: Login) -> ContentVersion[T]:
         """Request the content from upstream with `identity`, and return the version that upstream reports.
 
-        `login` matters only at a registry.
+        With `login.is_new`, no remembered token or response should be used.
 
         Raises:
             UpstreamDenied, UpstreamRejected, ContentUnknown: upstream has denied the identity, or does not have the

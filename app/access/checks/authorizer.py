@@ -32,7 +32,7 @@ from app.access.request import (
     check_size,
 )
 from app.access.rules.decision import ANONYMOUS, Identity, Knowledge, current_proof, is_refusal
-from app.access.rules.facts import PUBLIC, SOME_CREDENTIAL, UNDATED, Facts, content_id
+from app.access.rules.facts import DENYING, PUBLIC, SOME_CREDENTIAL, UNDATED, Facts, content_id
 from app.access.rules.policy import AccessPolicy
 from app.content.location import BlobInRegistry, FileAtUrl, Login, ManifestInRegistry
 from app.content.names import Name
@@ -305,7 +305,10 @@ class Authorizer:
             self.metrics.count_access_check("refused", "memory")
             raise anew(denial)
         try:
-            return await self._send(lookup, identity, login)
+            response = await self._send(lookup, identity, login)
+            if not login.is_new and await self._predates_denial(request, identity, response):
+                return await self._send(lookup, identity, replace(login, is_new=True))
+            return response
         except (Inconclusive, LoginWanted):
             raise
         except PeerdError as error:
@@ -314,6 +317,17 @@ class Authorizer:
             if to_raise is error:
                 raise
             raise to_raise from error
+
+    async def _predates_denial(self, request: AccessRequest[Any], identity: Identity, response: _Response) -> bool:
+        """Return whether a response rests on a token or a cached result that is older than a known denial.
+
+        A running pull may still use its token.
+        """
+        known, location = self.facts.of(request.scope), request.location
+        if not known or (not isinstance(location, FileAtUrl) and location.has_pull_token):
+            return False
+        client = await self.facts.principals(request, identity, is_accepted=True)
+        return known.date(client.presented, DENYING) > now_ms() - 1000 * response.age_seconds
 
     async def _send(self, lookup: UpstreamLookup[T], identity: Identity, login: Login) -> _Response:
         # A credential may be revoked while upstream responds, and a token outlives its password. So the verdict is

@@ -224,14 +224,14 @@ class FileLookup(UpstreamLookup[ResolvedFile]):
         self._variants = context.variants
         self._location = location
 
-    async def ask(self, identity: Identity, login: Login) -> ContentVersion[ResolvedFile]:  # noqa: ARG002
+    async def ask(self, identity: Identity, login: Login) -> ContentVersion[ResolvedFile]:
         """Resolve the URL with an identity, and return the version; see `UpstreamLookup`.
 
         Raises Inconclusive if the identity's headers do not change the file. The caller must then repeat the access
         check without those headers.
         """
         asked = self._asked_by(identity)
-        reuse = self._reuse(asked)
+        reuse = Reuse(0.0) if login.is_new else self._reuse(asked)
         if asked.headers:
             resolution = await self._variants.version_of(asked, reuse, partial(self._readable, identity.plain))
             if resolution is not None and await self._is_page_for_all(asked, resolution, reuse):

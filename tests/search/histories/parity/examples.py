@@ -234,6 +234,21 @@ EXAMPLES = {
         with_credential="a",
         is_air_gapped=True,
     ),
+    "token-is-older-than-the-denial-of-a-pod": _history(
+        _step("start_pods_at_once", None, MISTAKE),
+        _step("make_private", FREE, then=5),
+        _step("read", "a", None, MISTAKE, FREE, "pod", then=1.2),
+        _step("read", "a", None, f"{FREE}:1", FREE, "pod", then=0.9),
+        _step("read", "a", None, MISTAKE, FREE, "local"),
+    ),
+    "denial-arrives-while-a-file-is-fresh": _history(
+        _step("make_private", repository_of(FILE)),
+        _step("download", "a", "bob", FILE),
+        _step("revoke", "bob", then=1),
+        _step("download", "b", "bob", FILE, then=3),
+        OUTAGE,
+        _step("download", "a", "bob", FILE),
+    ),
     "cache-has-the-leak-of-an-earlier-release": _history(
         _start("a", "alice", PRIVATE),
         _step("upgrade_with_leak", "a", PRIVATE, then=6),
