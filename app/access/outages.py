@@ -27,7 +27,7 @@ from cachetools import TTLCache
 from app.access.rules.decision import Denied
 from app.concurrency.single_flight import mark_retrieved
 from app.concurrency.tasks import Tasks
-from app.content.location import FileAtUrl, Requested
+from app.content.location import BlobInRegistry, FileAtUrl, Requested
 from app.errors import PeerdError, UpstreamUnavailable, anew, without_frames
 from app.response_outcome import ClientLeft, cause_of
 from app.upstream.lookup_progress import LookupProgress, Probed, follow
@@ -42,8 +42,8 @@ PROBE_SECONDS = 2.0
 """The timeout of the probe that tests whether a host is down. `SUSPICION_SECONDS + PROBE_SECONDS` is less than the
 default `--mirror-timeout`, so that containerd still gets a fallback in time if packets to the registry are dropped."""
 
-LATE_SUSPICION_SECONDS = 7.0
-"""The longest wait for upstream, in seconds, before the node looks for a fallback.
+LATE_SUSPICION_SECONDS, LATE_LAYER_SECONDS = 7.0, 15.0
+"""The longest wait for upstream, in seconds, before the node looks for a fallback. containerd waits longer for a layer.
 
 The usual wait, `SUSPICION_SECONDS`, is extended while peers are slow. The delay then probably comes from those peers,
 and a search for a fallback would add to their load. This limit keeps very slow peers from delaying the fallback
@@ -336,7 +336,8 @@ class OutageDetector:
         Return the fallback, or None if `asking` has ended or there is no fallback.
         """
         is_known = self._down_hosts.get(location.host) or self._is_silent(step)
-        seconds = min(SUSPICION_SECONDS + self._peer_delay(), LATE_SUSPICION_SECONDS)
+        seconds_max = LATE_LAYER_SECONDS if isinstance(location, BlobInRegistry) else LATE_SUSPICION_SECONDS
+        seconds = min(SUSPICION_SECONDS + self._peer_delay(), seconds_max)
         await asyncio.wait({asking}, timeout=KNOWN_SUSPICION_SECONDS if is_known else seconds)
         found = None if asking.done() else await _unless_done(asking, find_fallback())
         return found if isinstance(found, Fallback) else None

@@ -124,9 +124,10 @@ def _recent_names() -> TTLCache[str, None]:
 class PeerCollapser:
     """Sends lookups to the few peers that ask upstream on behalf of all nodes. It implements `RequestCollapser`.
 
-    When peers are too slow, this node resolves tags and checks access at upstream itself, which takes only HEAD
+    When peers are too slow, this node resolves tags and checks manifests at upstream itself, which takes only HEAD
     requests. Otherwise containerd could give up after 30 s, and download whole layers from upstream. Manifests are
-    still requested from peers, because registries rate-limit manifest downloads.
+    still requested from peers, because registries rate-limit manifest downloads. So are the checks of layers, for which
+    containerd can be made to wait, and which would be most of a crowd's requests.
 
     Attributes:
         slow: the calls that have recently timed out while a peer waited for upstream, as peer name plus path.
@@ -195,16 +196,17 @@ class PeerCollapser:
 
     async def public_facts(self, location: Requested) -> Sequence[Fact] | None:
         """Return what a peer has found out with an anonymous request for a digest; None if it does not say."""
-        if self.client.delays.is_overloaded():
+        is_layer = isinstance(location, BlobInRegistry)
+        if self.client.delays.is_overloaded() and not is_layer:
             return None
         digest = location.reference if isinstance(location, ManifestInRegistry) else location.digest
-        document = await self._ask(str(digest), calls.PUBLIC_PATH, location_fields(location))
+        document = await self._ask(str(digest), calls.PUBLIC_PATH, location_fields(location), is_patient=is_layer)
         try:
             return FactsMessage.from_json(document or b"").facts_at(now_ms())
         except ValueError:
             return None
 
-    async def _ask(self, what: str, path: str, question: dict[str, str]) -> bytes | None:
+    async def _ask(self, what: str, path: str, question: dict[str, str], *, is_patient: bool = False) -> bytes | None:
         """Post `question` to the node that rendezvous hashing picks for the digest `what`, and return its response.
 
         Return None if this node must ask upstream itself. The next node in the hash order is asked only if the first is
@@ -217,7 +219,7 @@ class PeerCollapser:
             if owner is None:
                 break
             try:
-                return await self._post(owner, path, bytes, {**question, "hops": HOPS})
+                return await self._post(owner, path, bytes, {**question, "hops": HOPS}, is_patient=is_patient)
             except PeerUnreachable as error:
                 log.debug("%s is the owner of %s, but unreachable: %s", owner.name, what, error)
             except SourceError as error:
@@ -225,7 +227,15 @@ class PeerCollapser:
                 break
         return None
 
-    async def _post(self, member: Member, path: str, read: Callable[[bytes], T], question: dict[str, object]) -> T:
+    async def _post(
+        self,
+        member: Member,
+        path: str,
+        read: Callable[[bytes], T],
+        question: dict[str, object],
+        *,
+        is_patient: bool = False,
+    ) -> T:
         """Post `question` to a peer and return its response, asking again while the peer waits for upstream.
 
         Raises SourceError if the peer fails, declines or takes too long.
@@ -233,8 +243,8 @@ class PeerCollapser:
         text = json.dumps(question).encode()
         # Slowness is remembered by path, because a tag takes more requests to upstream than a manifest.
         what = f"{member.name}{path}"
-        # Limit the extra time under load. If the client gave up, upstream would have to send more.
-        late = min(self.client.delays.timeout(), POLL_SECONDS_MAX)
+        # Limit the extra time under load, unless the client can wait. If it gave up, upstream would have to send more.
+        late = min(self.client.delays.timeout(), math.inf if is_patient else POLL_SECONDS_MAX)
         clock = asyncio.get_running_loop().time
         until = clock() + late + POLL_SECONDS_MAX / (3 if what in self.slow else 1)
         while True:

@@ -153,7 +153,8 @@ async def test_overloaded_nodes_are_asked_only_for_manifests(delay: float, asked
     await names.public_facts(TAG)
     assert members.asked == asked
     await names.manifest(TAG)
-    assert members.asked == asked + 1
+    await names.public_facts(BlobInRegistry(TAG.registry, TAG.repository, Digest.of(b"layer"), requester=TAG.requester))
+    assert members.asked == asked + 2
 
 
 async def test_a_silent_node_is_not_asked_again_soon() -> None:
