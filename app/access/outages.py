@@ -245,7 +245,7 @@ class OutageDetector:
             wait = _LookupWait(request, location, step, progress, began=self._clock())
             fallback = None
             try:
-                fallback = await self._fallback_if_late(asking, location, find_fallback, step)
+                fallback = await self._fallback_if_late(asking, find_fallback, wait)
                 if fallback is None or not await self._gives_up(asking, fallback, wait):
                     return await asyncio.shield(asking)
                 reason = UpstreamUnavailable(f"{location.host} does not answer")
@@ -325,17 +325,15 @@ class OutageDetector:
         return value
 
     async def _fallback_if_late(
-        self,
-        asking: asyncio.Task[T],
-        location: Requested,
-        find_fallback: FindFallback[T],
-        step: PullStep,
+        self, asking: asyncio.Task[T], find_fallback: FindFallback[T], wait: _LookupWait
     ) -> Fallback[T] | None:
         """Wait briefly for `asking`, the request to upstream. If it is still running then, look for a fallback.
 
         Return the fallback, or None if `asking` has ended or there is no fallback.
         """
-        is_known = self._down_hosts.get(location.host) or self._is_silent(step)
+        location, step = wait.location, wait.step
+        has_hung = step.has_digest and wait.request in self._hung
+        is_known = self._down_hosts.get(location.host) or self._is_silent(step) or has_hung
         seconds_max = LATE_LAYER_SECONDS if isinstance(location, BlobInRegistry) else LATE_SUSPICION_SECONDS
         seconds = min(SUSPICION_SECONDS + self._peer_delay(), seconds_max)
         await asyncio.wait({asking}, timeout=KNOWN_SUSPICION_SECONDS if is_known else seconds)

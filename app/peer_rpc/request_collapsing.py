@@ -32,6 +32,7 @@ import time
 from collections.abc import Callable, Collection, Coroutine, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
+from functools import partial
 from typing import Any, TypeVar
 
 from cachetools import FIFOCache, LRUCache, TTLCache
@@ -42,7 +43,7 @@ from app.access.checks.content_access import ContentAccess
 from app.access.records.store import now_ms
 from app.access.repositories import scope_of
 from app.access.rules.facts import Fact
-from app.concurrency.single_flight import mark_retrieved
+from app.concurrency.single_flight import SingleFlight, mark_retrieved
 from app.content.digest import Digest
 from app.content.location import BlobInRegistry, FileAtUrl, HubRequest, Login, ManifestInRegistry, Requested
 from app.content.names import Name, Resolution
@@ -132,6 +133,7 @@ class PeerCollapser:
     Attributes:
         slow: the calls that have recently timed out while a peer waited for upstream, as peer name plus path.
         enclosed: by digest, the unverified manifests that peers have sent along with the resolution of a tag.
+        checks: lets a request that containerd has repeated wait for the check that it has begun before.
     """
 
     live_members: Callable[[], LiveMembers]
@@ -139,6 +141,7 @@ class PeerCollapser:
     ranking: Ranking
     slow: TTLCache[str, None] = field(default_factory=_recent_names, compare=False)
     enclosed: FIFOCache[str, bytes] = field(default_factory=lambda: FIFOCache(ENCLOSED_MAX), compare=False)
+    checks: SingleFlight[Requested, bytes | None] = field(default_factory=SingleFlight, compare=False)
 
     async def resolve(self, name: Name, location: Named) -> Resolution | None:
         """Return a resolution on which two peers agree, or None if this node must ask upstream itself.
@@ -200,7 +203,8 @@ class PeerCollapser:
         if self.client.delays.is_overloaded() and not is_layer:
             return None
         digest = location.reference if isinstance(location, ManifestInRegistry) else location.digest
-        document = await self._ask(str(digest), calls.PUBLIC_PATH, location_fields(location), is_patient=is_layer)
+        ask = partial(self._ask, str(digest), calls.PUBLIC_PATH, location_fields(location), is_patient=is_layer)
+        document = await self.checks.ask(location, ask)
         try:
             return FactsMessage.from_json(document or b"").facts_at(now_ms())
         except ValueError:

@@ -45,14 +45,14 @@ async def test_the_timeout_grows_with_delays_that_appear_meanwhile(seconds: int,
     [
         pytest.param(5, 0, False, 5, Unobtainable, id="healthy nodes"),
         pytest.param(5, 4, False, 17, Unobtainable, id="containerd waits long enough"),
-        pytest.param(5, 6, False, 20, Overloaded, id="overloaded"),
-        pytest.param(5, 20, True, 20, Overloaded, id="overloaded, with progress"),
+        pytest.param(5, 6, False, 16.4, Overloaded, id="overloaded"),
+        pytest.param(5, 20, True, 8, Overloaded, id="overloaded, with progress"),
         pytest.param(60, 20, False, 60, Unobtainable, id="the operator wants a long timeout"),
     ],
 )
 @in_virtual_time
 async def test_overloaded_nodes_have_the_request_repeated_before_containerd_gives_up(
-    seconds: int, delay: int, is_active: bool, waited: int, error: type[Exception]
+    seconds: int, delay: int, is_active: bool, waited: float, error: type[Exception]
 ) -> None:
     clock = asyncio.get_running_loop().time
     began = clock()

@@ -15,6 +15,10 @@ So it gets the headers after this time, even without the first bytes. If they ar
 overloaded, the node makes it repeat its request. If the download has stalled, it gets an error, so that it falls back.
 """
 
+LATE_SHARE = 0.6
+"""An overloaded node responds earlier than HEADERS_SECONDS, by this share of the time that a peer may need. It reads
+requests late, and its timers are late too, so its response would otherwise come after containerd has given up."""
+
 EXTENDED_SECONDS_MAX = 26.0
 """The maximum seconds to which `--mirror-timeout` is extended while peers are slow.
 
@@ -39,9 +43,8 @@ class MirrorTimeout:
     Peers are slow when many nodes pull at the same time. Without the extension, the clients of all these nodes would
     time out and fall back to the registry together, which would be no faster.
 
-    If the extension exceeds HEADERS_SECONDS, the nodes are *overloaded*. With `is_repeated`, a request then ends after
-    that time with `Overloaded`, and the client repeats it. containerd does so five times, and then falls
-    back.
+    If the extension exceeds HEADERS_SECONDS, the nodes are *overloaded*. With `is_repeated`, a request then ends before
+    that time with `Overloaded`, and the client repeats it. containerd does so five times, and then falls back.
     """
 
     seconds: float
@@ -59,6 +62,10 @@ class MirrorTimeout:
     def wants_repetition(self) -> bool:
         """Return whether the client should repeat a request that takes too long, instead of falling back."""
         return self.is_repeated and self.seconds < HEADERS_SECONDS < self._needed_seconds()
+
+    def late_seconds(self) -> float:
+        """Return by how many seconds the headers are due earlier than usual, because this node may send them late."""
+        return LATE_SHARE * self.delay() if self.wants_repetition() else 0.0
 
     def error(self, message: str) -> Unobtainable:
         """Return the error for a request that has taken too long. `message` is for one that should not be repeated."""
@@ -110,7 +117,7 @@ class _Checks:
             self._seen_at = now
         deadline = self._seen_at + self._timeout.extended_seconds()
         if self._timeout.wants_repetition():
-            deadline = self._began + HEADERS_SECONDS
+            deadline = self._began + HEADERS_SECONDS - self._timeout.late_seconds()
         if (left := deadline - now) > 0:
             self._timer = self._loop.call_later(min(left, self._timeout.seconds / 10), self._check)
         else:

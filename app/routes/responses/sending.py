@@ -145,6 +145,7 @@ async def first_slice(
     """
     if mirror_timeout is None:
         return await anext(slices, None)
+    waited_seconds += mirror_timeout.late_seconds()
     headers_seconds = HEADERS_SECONDS - waited_seconds if mirror_timeout.seconds < HEADERS_SECONDS else None
     # End the mirror timeout before the headers are due, so that a client gets an error if there is no activity. That
     # works unless finding the content has used up the difference.
