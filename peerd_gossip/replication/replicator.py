@@ -380,7 +380,7 @@ class Replica:
     # Output
 
     def messages_to_send(self, *, now: float, late_s: float = 0.0) -> list[tuple[MemberId, Message]]:
-        """Return all messages to send now, with their receivers. `late_s` is how long ago `next_deadline` has passed."""
+        """Return all messages to send now, with their receivers. `late_s` is the time since `next_deadline`."""
         if not self._leaving:
             rest_s = self._limits.rest_after(late_s)
             self._request_missing(now)

@@ -307,8 +307,7 @@ class Authorizer:
         try:
             response = await self._send(lookup, identity, login)
             if not login.is_new and await self._predates_denial(request, identity, response):
-                return await self._send(lookup, identity, replace(login, is_new=True))
-            return response
+                response = await self._send(lookup, identity, replace(login, is_new=True))
         except (Inconclusive, LoginWanted):
             raise
         except PeerdError as error:
@@ -317,6 +316,7 @@ class Authorizer:
             if to_raise is error:
                 raise
             raise to_raise from error
+        return response
 
     async def _predates_denial(self, request: AccessRequest[Any], identity: Identity, response: _Response) -> bool:
         """Return whether a response rests on a token or a cached result that is older than a known denial.
