@@ -55,7 +55,7 @@ def test_options_come_from_settings_alone() -> None:
     """Only the command line, the demo and scripts read environment variables. All other code gets its settings."""
     readers = users_of("environ", "getenv")
     assert readers, "the search finds nothing"
-    passes_it_on = ("app/demo/", "app/upstream/auth/programs.py")
+    passes_it_on = ("app/demo/", "app/upstream/auth/programs.py", "peerd_gossip/membership/serf_agent.py")
     assert {one for one in readers if not one.startswith(("app/cli/", "scripts/", *passes_it_on))} == set()
 
 

@@ -136,7 +136,8 @@ def test_slow_holder_is_enough_while_upstream_is_down(play: Play) -> None:
 def test_starved_crowd_is_slow_but_costs_one_copy(play: Play) -> None:
     measured = play(Scenario(IMAGE, pulling="abcde", starved="abcde", size=CHUNK_BYTES))
     assert measured.copies == pytest.approx(1, abs=0.01)
-    assert measured.seconds == pytest.approx(STARVED_SECONDS, abs=HEALTHY_SECONDS)
+    # The waiting nodes pause between their requests, so that the downloading ones get the CPU time.
+    assert STARVED_SECONDS <= measured.seconds <= 1.5 * STARVED_SECONDS
 
 
 @pytest.mark.parametrize("starved", "ab")

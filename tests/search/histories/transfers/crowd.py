@@ -22,6 +22,7 @@ from tests.search.histories.transfers.turns import LoopWithThreads
 from tests.search.histories.upstream import REFUSES, Reply, Upstream, login
 from tests.search.histories.versions import FILE, HOST, Version, is_image, large_version_of, reference_of
 from tests.search.histories.world import logged_defects
+from tests.support.client import REPETITIONS_MAX
 
 START_SECONDS = 12.0
 """Until all nodes know each other, and none counts as new."""
@@ -129,7 +130,11 @@ class Crowd:
 
 
 async def _request(machine: Machine, method: str, target: str, headers: dict[str, str], expected: bytes) -> Reply:
-    reply = await serve(machine.process, "--http-addr", method, target, {"Host": "localhost", **headers})
+    """Like containerd, repeat a request after a 408."""
+    for _ in range(1 + REPETITIONS_MAX):
+        reply = await serve(machine.process, "--http-addr", method, target, {"Host": "localhost", **headers})
+        if reply.status != 408:
+            break
     assert reply.status == 200, f"{machine.name} has responded to {target} with {reply.status}: {reply.body[:300]}"
     assert method == "HEAD" or reply.body == expected, f"{machine.name} has sent wrong bytes for {target}"
     return reply
