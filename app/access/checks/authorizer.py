@@ -87,7 +87,7 @@ class Authorizer:
     fallbacks: Fallbacks
 
     def __post_init__(self) -> None:
-        self._refusals = Refusals(self.policy, self.facts, self.check_cache, self.fallbacks, self.kept)
+        self.refusals = Refusals(self.policy, self.facts, self.check_cache, self.fallbacks, self.kept)
 
     async def authorize(self, request: AccessRequest[T], lookup: UpstreamLookup[T]) -> ContentVersion[T]:
         """Run the access check for a request, and return the version that the client may read.
@@ -277,7 +277,7 @@ class Authorizer:
                         request, lookup, identity, response, may_be_public=ANONYMOUS not in errors
                     )
                 except WrongSize as error:
-                    await self._refusals.note_page(request, lookup, identity, error)
+                    await self.refusals.note_page(request, lookup, identity, error)
                     errors[identity] = error
         failure = lookup.error_for(request.client, errors)
         if any(isinstance(one, UpstreamUnavailable | UpstreamBlocked | SourceLied) for one in errors.values()):
@@ -311,7 +311,7 @@ class Authorizer:
         except (Inconclusive, LoginWanted):
             raise
         except PeerdError as error:
-            to_raise = await self._refusals.heed(request, lookup, identity, error)
+            to_raise = await self.refusals.heed(request, lookup, identity, error)
             self.metrics.count_access_check("refused" if is_refusal(to_raise) else "unknown", "upstream")
             if to_raise is error:
                 raise

@@ -54,7 +54,19 @@ Both caches are for requests that were sent without the client's headers. The li
 use up by requesting many URLs.
 """
 
-StoredPlain = Callable[[], Awaitable[Resolution | None]]
+
+@dataclass(frozen=True, slots=True)
+class PlainAccess:
+    """Connects a comparison with the access facts of the plain request.
+
+    Attributes:
+        stored: returns the version that the plain request would get in an outage. That version is used for the
+            comparison if upstream does not respond to the plain request.
+        note_refusal: records that upstream has refused the plain request. The file may have been public before.
+    """
+
+    stored: Callable[[], Awaitable[Resolution | None]]
+    note_refusal: Callable[[PeerdError], Awaitable[object]]
 
 
 @dataclass(frozen=True, slots=True)
@@ -82,24 +94,19 @@ class Variants:
         self._denied: TTLCache[bytes, None] = TTLCache(FAILED_MAX, FAILED_SECONDS)
         self._timed_out: TTLCache[tuple[bytes, object], None] = TTLCache(FAILED_MAX, FAILED_SECONDS)
 
-    async def version_of(self, location: FileAtUrl, reuse: Reuse, stored_plain: StoredPlain) -> Resolution | None:
+    async def version_of(self, location: FileAtUrl, reuse: Reuse, access: PlainAccess) -> Resolution | None:
         """Return the version that a request's headers select, or None if upstream sends the same file without them.
 
         After None, the caller must run the access check for the plain request, which lacks those headers. Upstream's
-        errors for the request with headers are raised.
-
-        Args:
-            location: the request, with the client's headers.
-            reuse: says how old a cached response to the plain request may be.
-            stored_plain: returns the version that the plain request would get in an outage. That version is used for
-                the comparison if upstream does not respond to the plain request.
+        errors for the request with headers are raised. `reuse` says how old a cached response to the plain request may
+        be.
         """
         if await self._is_known_alike(location, reuse):
             return None
-        found = await self._compare(location, reuse, stored_plain)
+        found = await self._compare(location, reuse, access)
         if found.is_doubtful and not await self._is_stored(location, found.version):
             await self._resolver.expire(Name.of_url(location.url))
-            found = await self._compare(location, reuse, stored_plain)
+            found = await self._compare(location, reuse, access)
         if not found.is_variant:
             await self._note_alike(location, found.version, reuse)
             return None
@@ -212,7 +219,7 @@ class Variants:
         """
         return Name.of_variant(Name.of_url(location.url), await self._fingerprint(location, is_accepted=is_accepted))
 
-    async def _compare(self, location: FileAtUrl, reuse: Reuse, stored_plain: StoredPlain) -> _Comparison:
+    async def _compare(self, location: FileAtUrl, reuse: Reuse, access: PlainAccess) -> _Comparison:
         began = self._resolver.clock()
         version = await self._blob_finder.resolve(location, reuse=replace(reuse, trusts_immutable=False))
         # Two files that were written in the same second may have the same ETag and size. So unless the ETag is unique,
@@ -221,16 +228,16 @@ class Variants:
             return _Comparison(version, is_variant=True)
         seconds = PLAIN_SECONDS + self._resolver.clock() - began
         try:
-            current = await self._ask_plainly(location.plain, reuse, version, seconds)
+            current = await self._ask_plainly(location.plain, reuse, access, version, seconds)
         except _PlainRequestDenied:
             return _Comparison(version, is_variant=True)
-        if (plain := current or await stored_plain()) is not None and _is_same(version, plain):
+        if (plain := current or await access.stored()) is not None and _is_same(version, plain):
             return _Comparison(version, is_variant=False)
         is_doubtful = any(one.seen_at < began for one in (version, current) if one is not None)
         return _Comparison(version, is_variant=True, is_doubtful=is_doubtful)
 
     async def _ask_plainly(
-        self, plain: FileAtUrl, reuse: Reuse, version: Resolution, seconds: float
+        self, plain: FileAtUrl, reuse: Reuse, access: PlainAccess, version: Resolution, seconds: float
     ) -> Resolution | None:
         """Ask upstream without the client's headers. Return the version, or None if no usable response arrives.
 
@@ -245,8 +252,9 @@ class Variants:
         try:
             async with asyncio.timeout(seconds):
                 return await self._blob_finder.resolve(replace(plain, passthrough=None), reuse=reuse, is_trial=True)
-        except (UpstreamDenied, UpstreamRejected, ContentUnknown):
+        except (UpstreamDenied, UpstreamRejected, ContentUnknown) as error:
             self._denied[request] = None
+            await access.note_refusal(error)
             raise _PlainRequestDenied from None
         except TimeoutError:
             self._timed_out[request, version.validator] = None

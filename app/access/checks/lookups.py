@@ -12,7 +12,7 @@ from functools import partial
 from typing import Generic, TypeVar
 
 from app.access.checks.authorizer import Authorizer
-from app.access.checks.header_variants import Variants
+from app.access.checks.header_variants import PlainAccess, Variants
 from app.access.records.peers import Question
 from app.access.request import AccessRequest, ContentVersion, Inconclusive, UpstreamLookup
 from app.access.rules.decision import ANONYMOUS, Identity
@@ -233,7 +233,11 @@ class FileLookup(UpstreamLookup[ResolvedFile]):
         asked = self._asked_by(identity)
         reuse = Reuse(0.0) if login.is_new else self._reuse(asked)
         if asked.headers:
-            resolution = await self._variants.version_of(asked, reuse, partial(self._readable, identity.plain))
+            access = PlainAccess(
+                stored=partial(self._readable, identity.plain),
+                note_refusal=partial(self._authorizer.refusals.heed, self._request, self, identity.plain),
+            )
+            resolution = await self._variants.version_of(asked, reuse, access)
             if resolution is not None and await self._is_page_for_all(asked, resolution, reuse):
                 resolution = None
         else:

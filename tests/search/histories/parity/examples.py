@@ -265,6 +265,13 @@ EXAMPLES = {
         _start("a", "ann", f"{BLUE}:2"), _step("start_with_many_passwords", "a", "cloud", f"{BLUE}:2"), nodes="ab"
     ),
     "pull-outlasts-its-verdict": _history(_step("start_pod_slowly", "a", "alice", PRIVATE)),
+    "file-is-made-private-and-only-a-token-in-a-header-asks": _history(
+        _step("download", "b", "alice", FILE),
+        _step("make_private", repository_of(FILE), then=2),
+        _step("download", "a", "alice", FILE, then=2),
+        OUTAGE,
+        _step("download", ALL, None, FILE),
+    ),
     "file-and-model-change": _history(
         *(_step("download", ALL, None, tag) for tag in (FILE, MODEL)),
         _step("push", FILE),
