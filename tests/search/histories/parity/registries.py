@@ -39,7 +39,7 @@ def secret_of(user: str) -> str:
 
 
 @dataclass(frozen=True)
-class _Rights:
+class Rights:
     """What a login has given. A token keeps them until it expires, whatever happens to its user."""
 
     user: str | None
@@ -72,7 +72,7 @@ class Registries(Upstream):
         self.without_egress: set[str] = set()
         self.failed_connections: dict[str, list[float]] = {}
         self.failed_logins = Counter[str]()
-        self._issued: dict[str, _Rights] = {}
+        self._issued: dict[str, Rights] = {}
 
     def snapshot(self) -> Self:
         """A copy that later steps do not change. Its answers leave no trace in the original."""
@@ -97,18 +97,18 @@ class Registries(Upstream):
 
     # What the registries have, and for whom
 
-    def rights_of(self, user: str | None, repository: str) -> _Rights:
+    def rights_of(self, user: str | None, repository: str) -> Rights:
         """Those of a new login. A user whose login fails has none."""
         is_valid = user not in self.expired
         is_member = is_valid and user in self.users and user.startswith(READERS.get(repository, ()))
-        return _Rights(user, repository, is_valid and self.may_read(user, repository), is_member, time.monotonic())
+        return Rights(user, repository, is_valid and self.may_read(user, repository), is_member, time.monotonic())
 
-    def images_in(self, scope: str, rights: _Rights) -> list[Version]:
+    def images_in(self, scope: str, rights: Rights) -> list[Version]:
         """Those that a client with these rights could see, if it were allowed."""
         own = [one for one in self.versions if one.scope == scope]
         return [*(own if rights.is_member else ()), *self.for_strangers.values()] if scope == GROUP else own
 
-    def tagged(self, tag: str, rights: _Rights, node: str | None) -> Version | None:
+    def tagged(self, tag: str, rights: Rights, node: str | None) -> Version | None:
         if repository_of(tag) == GROUP and not rights.is_member:
             return self.for_strangers.get(tag)
         return self.outdated.get(node, self.tags).get(tag)
@@ -123,10 +123,10 @@ class Registries(Upstream):
     def gives(self, scope: str, digest: str, user: str | None) -> bool:
         return self.gives_with(self.rights_of(user, scope), digest)
 
-    def gives_with(self, rights: _Rights, digest: str) -> bool:
+    def gives_with(self, rights: Rights, digest: str) -> bool:
         return rights.is_allowed and digest not in self.blocked and self._shows(rights, digest)
 
-    def _shows(self, rights: _Rights, digest: str) -> bool:
+    def _shows(self, rights: Rights, digest: str) -> bool:
         return any(
             digest in one.parts and digest not in one.foreign for one in self.images_in(rights.repository, rights)
         )
@@ -149,7 +149,7 @@ class Registries(Upstream):
         """The response to containerd itself, of which peerd learns nothing. The status 0 is a failed connection."""
         return Reply(0) if self.outage_for(node) == DROPS else self._respond(url, authorization, node)[0]
 
-    def _respond(self, url: str, authorization: str | None, node: str | None) -> tuple[Reply, _Rights | None, str]:
+    def _respond(self, url: str, authorization: str | None, node: str | None) -> tuple[Reply, Rights | None, str]:
         """With the rights if the response is a verdict, and with the digest that it is about."""
         if self.is_down:
             return self._failure(url, None, None), None, ""
@@ -179,7 +179,7 @@ class Registries(Upstream):
         fields += [f'error="{error}"'] if error else []
         return Reply(401, {"WWW-Authenticate": f"Bearer {','.join(fields)}" if self.has_tokens else 'Basic realm="it"'})
 
-    def _failed_login(self, authorization: str | None, repository: str) -> tuple[Reply, _Rights | None] | None:
+    def _failed_login(self, authorization: str | None, repository: str) -> tuple[Reply, Rights | None] | None:
         """The response to a wrong password. The 429 of a locked account is no verdict."""
         user, is_logged_in = self._login(authorization)
         if is_logged_in:
@@ -187,22 +187,22 @@ class Registries(Upstream):
         self.failed_logins[user] += 1
         if self.failed_logins[user] > FAILED_LOGINS_MAX:
             return Reply(429), None
-        denied = _Rights(user, repository, is_allowed=False, is_member=False, at=time.monotonic())
+        denied = Rights(user, repository, is_allowed=False, is_member=False, at=time.monotonic())
         return Reply(401) if self.has_tokens else self._challenge(repository), denied
 
-    def _issue(self, authorization: str | None, repository: str) -> tuple[Reply, _Rights | None]:
+    def _issue(self, authorization: str | None, repository: str) -> tuple[Reply, Rights | None]:
         if (failed := self._failed_login(authorization, repository)) is not None:
             return failed
         token = f"token{len(self._issued)}"
         self._issued[token] = self.rights_of(self._login(authorization)[0], repository)
         return Reply(200, {}, json.dumps({"token": token, "expires_in": TOKEN_SECONDS}).encode()), None
 
-    def _rights_in(self, authorization: str | None, repository: str) -> _Rights | None:
+    def _rights_in(self, authorization: str | None, repository: str) -> Rights | None:
         rights = self._issued.get((authorization or "").removeprefix("Bearer "))
         is_valid = rights and rights.repository == repository and time.monotonic() < rights.at + TOKEN_SECONDS
         return rights if is_valid else None
 
-    def _content(self, repository: str, reference: str, rights: _Rights, node: str | None) -> tuple[Reply, str]:
+    def _content(self, repository: str, reference: str, rights: Rights, node: str | None) -> tuple[Reply, str]:
         tagged = self.tagged(f"{repository}:{reference}", rights, node)
         digest = tagged.id if tagged else reference
         if digest in self.blocked:

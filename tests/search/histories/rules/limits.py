@@ -23,6 +23,7 @@ class Limit(Enum):
     CONSENT_TTL = SECURITY, "A revoked credential works for up to `--consent-ttl` and one second longer."
     UNSEEN_REFUSAL = SECURITY, "it works on nodes that have not seen it denied"
     REPEATED_IN_OUTAGE = ACCESS, "is served again for five seconds, without a request to upstream"
+    DELETED_LAYER = ACCESS, "a client that has just got a manifest can still get a deleted layer of the same repository"
     REFUSAL_BY_404 = ACCESS, "Registries that deny with 404 make a denial look like a deletion."
     FORGOTTEN_REFUSAL = ACCESS, "Denials can be forgotten."
 

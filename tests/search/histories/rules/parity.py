@@ -10,7 +10,7 @@ from tests.search.histories.clients import tag_path
 from tests.search.histories.machine import Machine
 from tests.search.histories.parity.catalog import GROUP, TEAM_HOST
 from tests.search.histories.parity.pull import Pull
-from tests.search.histories.parity.registries import FAILED_LOGINS_MAX, Registries
+from tests.search.histories.parity.registries import FAILED_LOGINS_MAX, Registries, Rights
 from tests.search.histories.rules.limits import Limit, first_of
 from tests.search.histories.rules.violations import Violation, Visit
 from tests.search.histories.upstream import ROBOT, Answered
@@ -173,7 +173,8 @@ class Parity:
             may_be_older = not is_newest_known or got in self._names_in_mirrors()
             if got is None or (got.number < newest.number and not (may_be_older or self._has_local_name(visit, pull))):
                 violation = Violation(12, f"{what}, although the same secret has got {newest} through peerd")
-                self._world.excuse(violation, self._limit_of_name(wanted.tag) or self._limit_of_source(newest))
+                limit = self._limit_of_name(wanted.tag) or self._limit_of_source(newest)
+                self._world.excuse(violation, limit or self._limit_of_import(visit, pull))
             self._world.counts["a pull was promised without the registry"] += 1
 
     def _has_local_name(self, visit: Visit, pull: Pull) -> bool:
@@ -204,6 +205,11 @@ class Parity:
         held = [digest for digest in image.layers if any(one.has(digest) for one in running)]
         is_imported = (not any(one.has_from(digest, image.host) for one in running) for digest in held)
         return first_of({Limit.OTHER_SOURCE: image in self._upstream.versions and any(is_imported)})
+
+    def _limit_of_import(self, visit: Visit, pull: Pull) -> Limit | None:
+        """In an air gap, an import has replaced the registry's image, and is served only in a real outage."""
+        is_replaced = self._world.is_air_gapped and self._shared_names(visit.machine, pull.wanted.tag)
+        return first_of({Limit.ONLY_RATE_LIMITED: is_replaced and self._upstream.outage == "429"})
 
     def _looks_pulled(self, tag: str, image: Version) -> bool:
         """Nothing tells `ctr images tag` from a pull past peerd, unless a node has heard the registry's own word."""
@@ -277,7 +283,8 @@ class Parity:
             # A fresh verdict, like the registry's own token, also covers what was pushed since.
             if any(one.gives_with(rights, digest) for state, rights in fresh for one in (state, upstream)):
                 return
-            self._world.excuse(Violation(10, f"{got}, which the registry refuses"), self._limit_of_reuse(node, began))
+            limit = self._limit_of_reuse(node, began) or self._limit_of_deletion(digest, [one for _, one in fresh])
+            self._world.excuse(Violation(10, f"{got}, which the registry refuses"), limit)
         if not self._is_imported(visit, scope, digest):
             self._check_by_verdicts(visit, users, scope, digest, began, got)
 
@@ -285,6 +292,13 @@ class Parity:
         """An outage has just ended, so its rules apply."""
         was_down = any(state.outage_for(node) for state in self._states_since(began - REUSE_SECONDS))
         return first_of({Limit.REPEATED_IN_OUTAGE: was_down})
+
+    def _limit_of_deletion(self, digest: str, fresh: list[Rights]) -> Limit | None:
+        """A layer is in no image any more, but a client with one of these rights could get it before."""
+        pushed = (one for versions in self._upstream.pushed.values() for one in versions)
+        is_layer = not any(digest in one.media_types for one in pushed)
+        was_given = any(state.gives_with(one, digest) for _, state in self._past for one in fresh)
+        return first_of({Limit.DELETED_LAYER: is_layer and was_given})
 
     def _check_by_verdicts(
         self, visit: Visit, users: set[str | None], scope: str, digest: str, began: float, got: str
