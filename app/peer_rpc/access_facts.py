@@ -147,10 +147,15 @@ class FactsClient(AccessPeers):
         )[:ASKED_MAX]
 
     def _further(self, question: Question, asked: Collection[Member]) -> list[Member]:
-        """Return a few other peers that have a digest, and know that it is in the scope."""
-        knowing = set(self._knowing(question.scope, content_id(question.key))).difference(asked)
-        having = self.peers.advertising(_advertised([question.key])) if question.key.names_digest else ()
-        return self.peers.best([one for one in having if one in knowing], _topic(question))[:ASKED_MAX]
+        """Return a few other peers that have a digest, and know that it is in the scope.
+
+        In an outage, the others that have it follow. They may have it from another repository of the host.
+        """
+        knowing = set(self._knowing(question.scope, content_id(question.key)))
+        advertising = self.peers.advertising(_advertised([question.key])) if question.key.names_digest else ()
+        having = [one for one in advertising if one not in asked]
+        preferred = [one for one in having if one in knowing]
+        return self.peers.best(preferred or (having if question.is_for_outage else []), _topic(question))[:ASKED_MAX]
 
     async def _each(self, members: Iterable[Member], question: Question) -> dict[Member, Report]:
         async def ask(member: Member) -> tuple[Member, Report]:
