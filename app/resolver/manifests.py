@@ -204,13 +204,13 @@ class Manifests:
         """Return whether some node has imported an image with this tag, which is not shared."""
         return not self._shares_imports and bool(await self._resolver.known(Name.of_imported(_name(location))))
 
-    async def last_whole(self, location: ManifestInRegistry, is_here: Usable) -> Resolution | None:
+    async def last_whole(self, location: ManifestInRegistry, is_here: Usable, is_wanted: Usable) -> Resolution | None:
         """Return the version of a tag to serve in an outage, preferring one whose image is complete.
 
         An image is complete if `is_here` returns True for it, or if the nodes have all its manifests and blobs. The
         result is the first of these that exists:
 
-        1. The newest known version whose image is complete.
+        1. The newest known version whose image is complete, preferably one for which `is_wanted` returns True.
         2. A version that the keep list pins as `tag@digest`, preferably a complete one. It comes second because it may
            be old.
         3. The result of `last_known`, which may be None.
@@ -219,16 +219,23 @@ class Manifests:
         seen = []
         if (last := await self.last_known(location, is_here)) is not None:
             given = await self._resolver.known(name, Name.of_former(name), thorough=True)
+            if given:  # A tag that is back has not been deleted. The 404 may have been a denial.
+                given += await self._resolver.known(Name.of_deleted(name), thorough=True)
             in_containerd = self._in_containerd(name, was_named=bool(given))
             seen = _newest_first([last, *given, *await self._resolver.known(*in_containerd, thorough=True)])
         pinned = await self._resolver.known(Name.of_kept(Name.of_deleted(name)), thorough=True)
         versions: dict[Digest | None, Resolution] = {}
         for one in (*seen, *pinned):
             versions.setdefault(one.digest, one)
+        unwanted = []
         for one in versions.values() if len(versions) > 1 else ():
-            if await is_here(one) or await self._is_whole(location, one, self._sources.metadata_sources):
+            if await is_here(one):
                 return one
-        return next(iter(pinned), last)
+            if await self._is_whole(location, one, self._sources.metadata_sources):
+                if await is_wanted(one):
+                    return one
+                unwanted.append(one)
+        return next(iter((*unwanted, *pinned)), last)
 
     async def _is_whole(self, tag: ManifestInRegistry, version: Resolution, others: Sequence[MetadataSource]) -> bool:
         """Return whether this node's cache and `others` together have the whole image for this node's platform."""

@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import AsyncIterator, Callable
 from dataclasses import dataclass, field, replace
+from functools import partial
 from pathlib import Path
 from typing import cast
 
@@ -161,7 +162,7 @@ async def test_version_for_an_outage(
     registries.current = NEW
     newer = await manifests.resolve(replace(TAG, reference="v2"))
     others.names[kind(NAME)] = replace(newer, seen_at=newer.seen_at + 1)
-    for last in (manifests.last_known, manifests.last_whole):
+    for last in (manifests.last_known, partial(manifests.last_whole, is_wanted=is_here)):
         found = await last(TAG, is_here)
         assert (found and found.digest) == (expected and Digest.of(expected))
     assert await manifests.is_imported(TAG) == (expected is None)

@@ -199,7 +199,7 @@ class Fallbacks:
         if (
             has_expired
             or self._is_denied_since(request, client, known)
-            or await self._fails_for_account(request, lookup, identity)
+            or await self.fails_for_account(request, lookup, identity)
         ):
             raise anew(reason)
         version = version.with_size(None if allowed.proof is None else allowed.proof.size)
@@ -218,9 +218,7 @@ class Fallbacks:
                 known.facts.add(verdict)
         return is_denied(known, client)
 
-    async def _fails_for_account(
-        self, request: AccessRequest[T], lookup: UpstreamLookup[T], identity: Identity
-    ) -> bool:
+    async def fails_for_account(self, request: AccessRequest[T], lookup: UpstreamLookup[T], identity: Identity) -> bool:
         """Return whether the registry fails at the client's login, but responds to others. That is no outage.
 
         A registry may lock an account after failed logins, so a revoked secret's own retries could otherwise open it.

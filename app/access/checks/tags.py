@@ -4,7 +4,7 @@ The request for a tag begins a pull, and the registry's response is the client's
 nothing: its manifest must still pass the authorizer.
 """
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from enum import Enum, auto
@@ -25,7 +25,7 @@ from app.content.location import Login, ManifestInRegistry
 from app.content.names import Name, Resolution
 from app.content.requester import Requester
 from app.content.source import NoCollapser
-from app.errors import ContentUnknown, PeerdError, SourceLied, UpstreamDenied, UpstreamDown
+from app.errors import ContentUnknown, PeerdError, SourceLied, UpstreamDenied, UpstreamDown, anew
 from app.resolver.manifests import by_digest
 
 
@@ -137,9 +137,12 @@ class Tags:
                 return ResolvedTag(await self._newest(tag, kept), cause)
             raise NoUsableResponse(cause, is_outage=isinstance(cause, UpstreamDown)) from None
 
+    def _begin_pull(self, tag: ManifestInRegistry) -> tuple[AccessRequest[Resolution], TagLookup]:
+        request = replace(in_repository(tag, Identity(tag.authorization)), begins_pull=True)
+        return request, TagLookup(self._requests, tag)
+
     async def _ask(self, tag: ManifestInRegistry) -> Resolution:
-        lookup = TagLookup(self._requests, tag)
-        request: AccessRequest[Resolution] = replace(in_repository(tag, Identity(tag.authorization)), begins_pull=True)
+        request, lookup = self._begin_pull(tag)
         try:
             return (await self._authorizer.ask(await with_node_credential(request, lookup), lookup)).details
         except (PeerdError, NoUsableResponse) as failure:
@@ -168,6 +171,8 @@ class Tags:
             return Denied.IMPORT if is_imported else None
 
         async def serve(reason: PeerdError) -> ResolvedTag:
+            if await self._is_account_locked(tag):
+                raise anew(reason)
             return ResolvedTag(known, reason)
 
         # Other clients need a real outage, because after a 429 the node's runtime may still get the current tag with
@@ -175,11 +180,22 @@ class Tags:
         is_any_failure_enough = staleness is Staleness.ALWAYS or (kept is not None and tag.requester is Requester.POD)
         return Fallback(serve, SILENT_IMAGE_SECONDS, not is_any_failure_enough, is_reusable=False, is_kept=is_kept)
 
+    async def _is_account_locked(self, tag: ManifestInRegistry) -> bool:
+        """Return whether only the client's login fails, while the node credential would get it the stale manifest."""
+        request, lookup = self._begin_pull(tag)
+        if await lookup.node_identity() is None:
+            return False
+        return await self._authorizer.fallbacks.fails_for_account(request, lookup, request.client)
+
     async def _kept(self, tag: ManifestInRegistry) -> KeptTag | None:
         return await self._authorizer.kept_version(Name.of_tag(tag.registry, tag.repository, str(tag.reference)))
 
     async def _last_known(self, tag: ManifestInRegistry) -> Resolution | None:
-        return await self._manifests.last_whole(tag, partial(self._is_here, tag))
+        async def is_wanted(found: Resolution) -> bool:
+            # A client that has yet to log in must get a challenge for the newest version, and not an older public one.
+            return tag.can_log_in or await self._may_read(tag, found)
+
+        return await self._manifests.last_whole(tag, partial(self._is_here, tag), is_wanted)
 
     async def _newest(self, tag: ManifestInRegistry, kept_tag: KeptTag) -> Resolution:
         """Return the version to serve for a kept tag in an outage: the kept version, or a newer available one."""
@@ -197,11 +213,16 @@ class Tags:
         """Return whether this node's containerd has a version of a tag that the client may read in an outage."""
         if found.digest is None:
             return False
-        request, manifest = self._requests.manifest(by_digest(tag, found.digest))
         listing = self._authorizer.facts.local.images_with(found.digest)
-        images = (image for scope, image in listing if scope == request.scope and found.digest in image.blobs)
-        if not (parts := {ContentKey.of_digest(part) for image in images for part in image.blobs}):
+        images = (image for scope, image in listing if scope == scope_of(tag) and found.digest in image.blobs)
+        parts = {ContentKey.of_digest(part) for image in images for part in image.blobs}
+        return bool(parts) and await self._may_read(tag, found, parts)
+
+    async def _may_read(self, tag: ManifestInRegistry, found: Resolution, parts: Collection[ContentKey] = ()) -> bool:
+        """Return whether the client may read a version of a tag in an outage, and was refused none of its `parts`."""
+        if found.digest is None:
             return False
+        request, manifest = self._requests.manifest(by_digest(tag, found.digest))
         version: ContentVersion[Any] = ContentVersion(manifest.key, None)
         for identity in filter(None, (*request.identities, await manifest.node_identity())):
             if await self._authorizer.fallbacks.may_read(request, identity, version, parts):
