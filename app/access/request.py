@@ -179,6 +179,10 @@ class UpstreamLookup(ABC, Generic[T]):
         """Return whether a registry has neither accepted nor denied the identity's last login, as with a 429."""
         return False
 
+    async def sends_credential(self, identity: Identity) -> bool:  # noqa: ARG002 -- for subclasses
+        """Return whether `ask` sends the identity's credential. A registry gets some only after a challenge."""
+        return True
+
     def by_digest(self, version: ContentVersion[T]) -> "tuple[AccessRequest[Any], UpstreamLookup[Any]] | None":  # noqa: ARG002
         """For a tag, return the request and the lookup for the manifest to which it has resolved; otherwise None."""
         return None

@@ -194,7 +194,11 @@ class Registries:
         client_only = client_only or location.requester is Requester.POD
         scopes = [self._scope(location, url, client_only=client_only)[0] for url in await self.urls(location)]
         states = list(map(self._tokens.state, scopes))
-        return LoginState(max((one.age_seconds for one in states), default=0.0), any(one.has_failed for one in states))
+        return LoginState(
+            age_seconds=max((one.age_seconds for one in states), default=0.0),
+            has_failed=any(one.has_failed for one in states),
+            sends_credential=any(one.sends_credential for one in states),
+        )
 
     async def renew_login(self, location: _InRegistry) -> None:
         """Run the credential providers for `location` if their passwords are missing or expired, and wait for them.

@@ -263,6 +263,7 @@ class Authorizer:
             try:
                 async with asyncio.timeout(ANONYMOUS_SECONDS if identity == ANONYMOUS != identities[-1] else None):
                     response = await self._ask(request, lookup, identity, self._login(request, identity))
+                await _check_credential_was_sent(lookup, identity, errors.get(ANONYMOUS))
             except TimeoutError:
                 errors[identity] = _TooSlow()
             except LoginWanted:
@@ -389,6 +390,17 @@ class Authorizer:
         if self.policy.uses_records:
             date = int((time.time() - response.age_seconds) * 1000)
             await self.facts.record_allowed(request, identity, version, date)
+
+
+async def _check_credential_was_sent(
+    lookup: UpstreamLookup[Any], identity: Identity, of_anonymous: PeerdError | None
+) -> None:
+    """Raise Inconclusive if upstream was down for the anonymous request, and has since wanted no login.
+
+    Its response then says nothing about the credential.
+    """
+    if identity != ANONYMOUS and isinstance(of_anonymous, UpstreamDown) and not await lookup.sends_credential(identity):
+        raise Inconclusive("upstream has recovered, and the anonymous request decides")
 
 
 def _is_outage(errors: Mapping[Identity, PeerdError]) -> bool:

@@ -83,6 +83,10 @@ class AtRegistry(UpstreamLookup[T], Generic[At, T]):
         """See `UpstreamLookup`."""
         return (await self._login_state(identity)).has_failed
 
+    async def sends_credential(self, identity: Identity) -> bool:
+        """See `UpstreamLookup`."""
+        return (await self._login_state(identity)).sends_credential
+
     def use(self, identity: Identity) -> None:
         """See `UpstreamLookup`. A registry may hide the content from the client's own credential with a 404."""
         if identity.is_node:

@@ -164,10 +164,17 @@ class Login:
 
 @dataclass(frozen=True, slots=True)
 class LoginState:
-    """The age of the login that a request would reuse, and whether the host has failed at the account's last login."""
+    """The login that a request would use.
+
+    Attributes:
+        age_seconds: the age of the login, if it is a remembered one.
+        has_failed: whether the host has failed at the account's last login.
+        sends_credential: whether the request has a credential without being challenged first.
+    """
 
     age_seconds: float = 0.0
     has_failed: bool = False
+    sends_credential: bool = True
 
 
 class Tokens:
@@ -243,7 +250,11 @@ class Tokens:
     def state(self, scope: LoginScope) -> LoginState:
         """Return the state of the login for `scope`."""
         login = self._remembered(scope)
-        return LoginState(self._clock() - login.began_at if login else 0.0, self._key_of_account(scope) in self._failed)
+        return LoginState(
+            age_seconds=self._clock() - login.began_at if login else 0.0,
+            has_failed=self._key_of_account(scope) in self._failed,
+            sends_credential=self.first_authorization(scope) is not None or bool(scope.url.headers),
+        )
 
     def watching(self, scope: LoginScope, send: Send) -> Send:
         """Return a function that sends one operation's requests to a registry, and learns from the responses.
