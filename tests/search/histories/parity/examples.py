@@ -5,7 +5,7 @@ from typing import Any
 
 from tests.search.histories.history import ALL, History, Step
 from tests.search.histories.parity.catalog import BLUE, FREE, GROUP, OPEN, RED, SERVICES, TEAM_HOST, UNKNOWN_TAG
-from tests.search.histories.upstream import HANGS
+from tests.search.histories.upstream import DROPS, HANGS
 from tests.search.histories.versions import FILE, HOST, MODEL, repository_of
 
 PUBLIC, MISTAKE, PRIVATE, GROUPED = (f"{repository}:2" for repository in (OPEN, FREE, RED, GROUP))
@@ -271,6 +271,44 @@ EXAMPLES = {
         _step("download", "a", "alice", FILE, then=2),
         OUTAGE,
         _step("download", ALL, None, FILE),
+    ),
+    "registry-recovers-between-two-identities": _history(
+        _start("a", None, f"{FREE}:all"),
+        _step("outage", "502", then=2),
+        _step("start_pods_at_once", None, f"{FREE}:all"),
+        _step("outage", None, then=2),
+        _step("make_private", FREE, then=0.05),
+        _step("resolve", "b", None, f"{FREE}:all", "pod"),
+        with_credential="abc",
+        has_tokens=False,
+    ),
+    "locked-account-asks-for-a-blocked-tag": _history(
+        _start("a", "eve", f"{GROUP}:1"),
+        _step("block", f"{GROUP}:1"),
+        _step("lock", "ann"),
+        _start("a", "ann", f"{GROUP}:1"),
+        with_credential="a",
+    ),
+    "newest-version-is-not-for-this-secret": replace(
+        _history(
+            _step("start_pods_at_once", None, f"{FREE}:1", then=0.5),
+            _step("start_pods_around", "a", None, f"{FREE}:1", 0.27, "make_private", FREE),
+            _start("b", "alice", f"{FREE}:1"),
+            _step("push", f"{FREE}:1"),
+            _start("b", None, f"{FREE}:1"),
+            _start("a", "ann", f"{FREE}:1", 2),
+            with_credential="abc",
+        ),
+        refusal=404,
+    ),
+    "only-another-repository-has-the-base-from-the-registry": _history(
+        _start("b", "alice", PRIVATE, 0.5),
+        _step("import_image", "a", PRIVATE, then=4),
+        _step("start_pods_around", "b", "alice", PRIVATE, 0.28, "rotate", "alice"),
+        _start("a", None, f"{FREE}:all", 6),
+        asks_few=True,
+        has_tokens=False,
+        tried_in=(DROPS,),
     ),
     "file-and-model-change": _history(
         *(_step("download", ALL, None, tag) for tag in (FILE, MODEL)),
