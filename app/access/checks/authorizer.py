@@ -263,7 +263,6 @@ class Authorizer:
             try:
                 async with asyncio.timeout(ANONYMOUS_SECONDS if identity == ANONYMOUS != identities[-1] else None):
                     response = await self._ask(request, lookup, identity, self._login(request, identity))
-                await _check_credential_was_sent(lookup, identity, errors.get(ANONYMOUS))
             except TimeoutError:
                 errors[identity] = _TooSlow()
             except LoginWanted:
@@ -273,10 +272,9 @@ class Authorizer:
                 if isinstance(error, Inconclusive) and identity != ANONYMOUS and ANONYMOUS in errors:
                     identities.append(ANONYMOUS)  # Try anonymously once more, this time without a time limit.
             else:
+                allowed = await self._attribute(lookup, identity, response, errors.get(ANONYMOUS))
                 try:
-                    return await self._accept(
-                        request, lookup, identity, response, may_be_public=ANONYMOUS not in errors
-                    )
+                    return await self._accept(request, lookup, *allowed, may_be_public=ANONYMOUS not in errors)
                 except WrongSize as error:
                     await self.refusals.note_page(request, lookup, identity, error)
                     errors[identity] = error
@@ -284,6 +282,20 @@ class Authorizer:
         if any(isinstance(one, UpstreamUnavailable | UpstreamBlocked | SourceLied) for one in errors.values()):
             raise NoUsableResponse(failure, is_outage=_is_outage(errors))
         raise failure
+
+    async def _attribute(
+        self, lookup: UpstreamLookup[T], identity: Identity, response: _Response, of_anonymous: PeerdError | None
+    ) -> tuple[Identity, _Response]:
+        """Return the identity that upstream has allowed, with its response.
+
+        A registry may recover, or get the image, just after an anonymous request has failed. If it then wants no login,
+        its response says nothing about the credential, so the anonymous request is repeated.
+        """
+        may_have_changed = identity != ANONYMOUS and isinstance(of_anonymous, UpstreamDown | ContentUnknown)
+        if may_have_changed and not await lookup.sends_credential(identity):
+            with suppress(PeerdError):
+                return ANONYMOUS, await self._send(lookup, ANONYMOUS, Login(is_new=True))
+        return identity, response
 
     def _login(self, request: AccessRequest[Any], identity: Identity) -> Login:
         """Return how to log in at a registry.
@@ -390,17 +402,6 @@ class Authorizer:
         if self.policy.uses_records:
             date = int((time.time() - response.age_seconds) * 1000)
             await self.facts.record_allowed(request, identity, version, date)
-
-
-async def _check_credential_was_sent(
-    lookup: UpstreamLookup[Any], identity: Identity, of_anonymous: PeerdError | None
-) -> None:
-    """Raise Inconclusive if upstream was down for the anonymous request, and has since wanted no login.
-
-    Its response then says nothing about the credential.
-    """
-    if identity != ANONYMOUS and isinstance(of_anonymous, UpstreamDown) and not await lookup.sends_credential(identity):
-        raise Inconclusive("upstream has recovered, and the anonymous request decides")
 
 
 def _is_outage(errors: Mapping[Identity, PeerdError]) -> bool:

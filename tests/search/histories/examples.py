@@ -84,6 +84,17 @@ EXAMPLES = {
     "outage-begins-just-after-a-download": _history(
         _listed(OPEN, "x"), _step("push_and_fail", OPEN, AFTER), pools="xy"
     ),
+    "image-is-pushed-between-two-identities": _history(
+        _step("pull", "b", "alice", OPEN_INDEX, then=0.5),
+        _step("list", ALL, OPEN_INDEX, EACH_POOL, None, then=6),
+        _step("fill", ALL, "full", then=3),
+        _step("free", ALL, then=0.05),
+        _step("delete", OPEN_INDEX, then=2),
+        _step("push_and_fail", OPEN_INDEX, AFTER, then=0.05),
+        pools="yxy",
+        seed=683701898,
+        has_provider=True,
+    ),
     "registry-hangs-just-after-a-404": _history(
         _listed(OPEN, "x"), _step("delete", OPEN), _step("look_up", "b", OPEN), pools="xy", tried_in=(HANGS,)
     ),
