@@ -45,6 +45,7 @@ class Limit(Enum):
     HIDDEN_FROM_NODE = ACCESS, "Pulls by tag then fail with that 404 until the token expires"
     WITNESSES_REPLACED = OUTAGES, "the credential must have pulled it on a node that is still in the cluster"
     OTHER_SOURCE = ACCESS, "an outage finds no copy of that layer until some node has downloaded it from this registry"
+    NEWER_NOT_FOR_PODS = RULES, "a remark of that keeper applies to pods on all nodes"
     NEXT_CHECK = RULES, "Keepers check upstream every minute"
 
     # A client has got another image, or none

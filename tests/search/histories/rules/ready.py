@@ -169,6 +169,7 @@ class Ready:
         if version.repository not in self._upstream.once_private:
             is_narrow = any(one.ready().get(version) == "nodes" for one in self._machines)
             limit = limit or (self._limit_of_knowledge(version) if is_narrow else None)
+            limit = limit or self._limit_of_404(machine, version)
             return self._for_all(Promise(4, machine, (None,), version, limit))
         if self._is_said_to_be_for_all(machine, version) or self._must_be_for_all(machine, version):
             return self._for_all(Promise(4, machine, (None,), version, limit or self._limit_of_node(machine, version)))
@@ -203,8 +204,15 @@ class Ready:
         if not is_image(promise.version.tag):  # containerd sends a secret only after a challenge.
             promises.append(replace(promise, users=(STRANGER,)))
         if not (_excludes_pods(reports) and self._may_have_failed_a_pod(promise.version)):
-            promises.append(replace(promise, is_at_pod_listener=True))
+            limit = promise.limit or self._limit_of_newer(promise.version)
+            promises.append(replace(promise, is_at_pod_listener=True, limit=limit))
         return promises
+
+    def _limit_of_newer(self, version: Version) -> Limit | None:
+        """Another keeper has a newer version of the tag, and says that pods cannot get it."""
+        copies = self._kept.copies(version.tag).items()
+        newer = (self._reports(keeper, one) for keeper, one in copies if one.number > version.number)
+        return first_of({Limit.NEWER_NOT_FOR_PODS: is_image(version.tag) and any(map(_excludes_pods, newer))})
 
     def _may_have_failed_a_pod(self, version: Version) -> bool:
         """Whether upstream has given a reason for a row's remark about pods. `Progress` requires that it ends."""
@@ -293,6 +301,12 @@ class Ready:
                 Limit.EVICTED: machine.is_cramped and not machine.has(version),
             }
         ) or self._kept.damage(tag)
+
+    def _limit_of_404(self, machine: Machine, version: Version) -> Limit | None:
+        """A keeper has got an anonymous 404, and has yet to find out with its credential whether that was a denial."""
+        own = [one for one in self._kept.in_flight(version.repository) if one.node == machine.name]
+        is_undecided = machine.has_credential and own and (own[-1].reference, own[-1].status) == (version.id, 404)
+        return first_of({Limit.REFUSED_PART: is_undecided})
 
     def _limit_of_node(self, machine: Machine, version: Version) -> Limit | None:
         upstream, images, repository = self._upstream, self._world.images, version.repository
