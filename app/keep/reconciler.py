@@ -9,7 +9,6 @@ from dataclasses import replace
 
 from app.access.background.readiness import Servable
 from app.access.records.store import FactStore
-from app.access.repositories import scope_of
 from app.backoff import backoff_seconds
 from app.concurrency.tasks import Tasks
 from app.content.digest import Digest
@@ -241,7 +240,8 @@ class Reconciler:
         yield AdvertisementKind.ACCESS.about(scope.identity)
         if self._kept.images_of(scope):
             for kept_copy in self._kept.copies_in(scope):
-                yield from (AdvertisementKind.PART.about(part, scope.identity) for part in kept_copy.parts)
+                kinds = AdvertisementKind.PART, *([AdvertisementKind.DELETED] if kept_copy.is_deleted else [])
+                yield from (kind.about(part, scope.identity) for kind in kinds for part in kept_copy.parts)
 
     def _to_advertise_of_trouble(self, progress: GoalProgress) -> Iterable[str]:
         goal = progress.goal
@@ -249,9 +249,6 @@ class Reconciler:
             yield AdvertisementKind.FAILS.about(goal.id)
         if (kept_copy := self._kept_copies.get(goal.id)) and (kept_copy.is_deleted or not progress.is_resolved):
             yield AdvertisementKind.IRREPLACEABLE.about(goal.id)
-            if kept_copy.is_deleted and isinstance(goal.reference, ImageReference):
-                scope = scope_of(goal.reference.location).identity
-                yield from (AdvertisementKind.DELETED.about(part, scope) for part in kept_copy.parts)
 
 
 def _remark(progress: GoalProgress) -> str | None:

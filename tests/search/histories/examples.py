@@ -95,6 +95,13 @@ EXAMPLES = {
         seed=683701898,
         has_provider=True,
     ),
+    "deleted-image-is-pinned": _history(
+        _listed(OPEN_INDEX, None, 2),
+        _step("delete", OPEN_INDEX, then=9),
+        OUTAGE,
+        _step("pin", OPEN_INDEX),
+        with_credential="",
+    ),
     "registry-hangs-just-after-a-404": _history(
         _listed(OPEN, "x"), _step("delete", OPEN), _step("look_up", "b", OPEN), pools="xy", tried_in=(HANGS,)
     ),
