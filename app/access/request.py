@@ -53,6 +53,7 @@ class ContentVersion(Generic[T]):
             requested by digest, or is not cached.
         is_public: whether the version is known to be a response to an anonymous request, without any fact.
         usable_until: after this time, in seconds since the epoch, upstream forbids serving the version as a fallback.
+        may_be_page: whether the response may be a login or maintenance page, which says nothing about access.
     """
 
     key: ContentKey | None
@@ -61,13 +62,16 @@ class ContentVersion(Generic[T]):
     response_date: ResponseDate | None = None
     is_public: bool = False
     usable_until: float = math.inf
+    may_be_page: bool = False
 
     def with_size(self, size: int | None) -> "ContentVersion[T]":
         """Return a copy of this version with another size.
 
         This runs for every request, and `dataclasses.replace` would be slow.
         """
-        return ContentVersion(self.key, self.details, size, self.response_date, self.is_public, self.usable_until)
+        return ContentVersion(
+            self.key, self.details, size, self.response_date, self.is_public, self.usable_until, self.may_be_page
+        )
 
 
 @dataclass(frozen=True, slots=True)

@@ -332,7 +332,10 @@ class FileLookup(UpstreamLookup[ResolvedFile]):
         self, asked: FileAtUrl, resolution: Resolution, key: ContentKey | None
     ) -> ContentVersion[ResolvedFile]:
         response_date = self._blob_finder.resolver.response_date(resolution)
-        return ContentVersion(key, ResolvedFile(asked, resolution), response_date=response_date)
+        may_be_page = key is None and is_html(resolution.media_type)
+        return ContentVersion(
+            key, ResolvedFile(asked, resolution), response_date=response_date, may_be_page=may_be_page
+        )
 
 
 def _seen_for_blob(stat: Stat) -> Seen:

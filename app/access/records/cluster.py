@@ -201,7 +201,7 @@ class ClusterFacts:
     ) -> None:
         """Record that upstream has authorized an identity to read a version."""
         scope = request.scope
-        if version.key is None and not self.of(scope):
+        if version.may_be_page or (version.key is None and not self.of(scope)):
             return
         client = await self.principals(request, identity, is_accepted=True)
         known = self.of(scope)

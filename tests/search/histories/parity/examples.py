@@ -5,7 +5,7 @@ from typing import Any
 
 from tests.search.histories.history import ALL, History, Step
 from tests.search.histories.parity.catalog import BLUE, FREE, GROUP, OPEN, RED, SERVICES, TEAM_HOST, UNKNOWN_TAG
-from tests.search.histories.upstream import DROPS, HANGS
+from tests.search.histories.upstream import DROPS, HANGS, PAGE
 from tests.search.histories.versions import FILE, HOST, MODEL, repository_of
 
 PUBLIC, MISTAKE, PRIVATE, GROUPED = (f"{repository}:2" for repository in (OPEN, FREE, RED, GROUP))
@@ -309,6 +309,15 @@ EXAMPLES = {
         asks_few=True,
         has_tokens=False,
         tried_in=(DROPS,),
+    ),
+    "page-follows-the-denial-of-a-file": _history(
+        _step("download", "a", None, FILE),
+        _step("make_private", repository_of(FILE), then=6.5),
+        _step("download", "a", None, FILE, then=2),
+        _step("outage", PAGE),
+        _step("look_up", "a", FILE, then=6.5),
+        OUTAGE,
+        _step("download", "a", None, FILE),
     ),
     "file-and-model-change": _history(
         *(_step("download", ALL, None, tag) for tag in (FILE, MODEL)),
