@@ -88,7 +88,7 @@ async def test_advertisements_about_a_held_image_that_upstream_has_deleted() -> 
         f"holds the goal {GOAL_ID}",
         f"holds the goal {GOAL_ID} 9f447b1b473d359884f2b8541a1ad0b7",
         f"holds the goal {GOAL_ID} {DIGEST}",
-        f"keeps the deleted digest {DIGEST} 2cc419eaa5e675d379d98992d1d50e5b96915f23297d8bd5d6d6d94bc76fc99a",
+        f"keeps the deleted digest {DIGEST} scope",
         f"keeps the digest {DIGEST} scope",
         "names its platform linux/arm64",
     }

@@ -273,7 +273,7 @@ FAULTS = {
     "locked-account-is-an-outage": _fault(
         10,
         {"parity", "lock"},
-        ("access/checks/fallbacks.py", " or await self._fails_for_account(request, lookup, identity)", ""),
+        ("access/checks/fallbacks.py", " or await self.fails_for_account(request, lookup, identity)", ""),
     ),
     "host-is-believed-about-any-digest": _fault(
         10,
