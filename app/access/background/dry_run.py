@@ -112,9 +112,8 @@ class DryRun(Fallbacks):
         decisions = (decide(known, Principals(one)) for one in sorted(lasting))
         return next((one for one in decisions if isinstance(one, Allowed)), Denied.UNKNOWN)
 
-    async def _fails_for_account(
-        self, request: AccessRequest[T], lookup: UpstreamLookup[T], identity: Identity
-    ) -> bool:
+    async def fails_for_account(self, request: AccessRequest[T], lookup: UpstreamLookup[T], identity: Identity) -> bool:
+        """Return False, because a dry run sends no request."""
         return False
 
 
