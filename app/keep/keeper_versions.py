@@ -79,8 +79,9 @@ class KeeperVersions:
     async def of_keepers(self, goal: Goal) -> list[SeenVersion]:
         """Return the versions in which this node and other nodes keep an image.
 
-        At most KEEPERS_ASKED_MAX other nodes are asked. Nodes of another platform lack the layers that this node
-        needs, so they are asked only if no node of this platform has a copy.
+        At most KEEPERS_ASKED_MAX other nodes are asked. Until a version is found, a node does not count if it responds
+        that it has just given up its copy, because several may do so at once. Nodes of another platform lack the layers
+        that this node needs, so they are asked only if no node of this platform has a copy.
 
         An incomplete copy on this node counts only if no complete copy is found.
         """
@@ -92,15 +93,19 @@ class KeeperVersions:
         left = others & self._of_this_platform()
         if not (found or left):
             left = others
-        for _ in range(KEEPERS_ASKED_MAX):
+        asked = 0
+        while asked < KEEPERS_ASKED_MAX:
             for one in found:  # Only nodes that advertise a version which is not known yet are worth asking.
                 left -= self.list.keepers(goal, one.version)
             if not left:
                 break
             left -= {name := ranked(goal.id, left)[0]}
-            for report in (await self._ask(name, GoalQuestion(goal=goal.id))).goals:
+            reports = (await self._ask(name, GoalQuestion(goal=goal.id))).goals
+            for report in reports:
                 with suppress(BadRequest):
                     found.append(SeenVersion(str(Digest.parse(report.version or "")), report.seen_at, report.was_named))
+            if found or not reports:
+                asked += 1
         return found or ([SeenVersion(kept_copy.version, kept_copy.seen_at)] if kept_copy else [])
 
     async def was_named(self, goal: Goal) -> bool:
