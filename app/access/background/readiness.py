@@ -65,11 +65,11 @@ class ClientRole:
         """Return the access policy for this simulated client, derived from `base`.
 
         If upstream denies a simulated pod, the denial is not recorded. A host may deny only pods, and a recorded denial
-        would also lock out other clients.
+        would also lock out other clients. A local client reuses no verdict, because it is to find out the current one.
         """
         if self.requester is Requester.POD:
             return replace(base.for_pods(), records_denials=False)
-        return replace(base, uses_node_credential=self.as_node is not None)
+        return replace(base, uses_node_credential=self.as_node is not None, checks_each_pull=True)
 
 
 ACCEPTED_BEFORE: Final = ClientRole(ClientGroup.ACCEPTED, ANY_ACCEPTED, may_ask=False)
@@ -239,7 +239,7 @@ class _CheckAttempt:
             return dry_run, error
         try:
             async with asyncio.timeout(ASK_SECONDS):
-                await self.pull(self.readiness.clients.online(role))
+                await self._ask_upstream(role)
         except (UpstreamDenied, UpstreamRejected, UpstreamForbidden, ContentUnknown):
             return await self._simulate_once(role)
         except (PeerdError, TimeoutError):
@@ -249,6 +249,18 @@ class _CheckAttempt:
         if error is not None:  # The online pull may have used cached responses, which add no fact.
             self.repeat_after = 1
         return dry_run, error
+
+    async def _ask_upstream(self, role: ClientRole) -> None:
+        """Send a pull's requests to upstream.
+
+        A simulated pod's denial is not recorded. So a local client repeats the pull, in case it is denied too.
+        """
+        try:
+            await self.pull(self.readiness.clients.online(role))
+        except UpstreamDenied:
+            if role.requester is Requester.POD:
+                await self._ask_upstream(replace(role, requester=Requester.NODE))
+            raise
 
     async def _simulate_once(self, role: ClientRole) -> tuple[DryRun, PeerdError | None]:
         client, dry_run = self.readiness.clients.offline(role, self.copy)

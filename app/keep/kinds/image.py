@@ -216,7 +216,8 @@ class KeptImage(KeptContent):
                 check_kept(kept_copy, location.reference)
             tag = image.tag if location == image.location and image.digest else None
             manifest = replace(location, tag=tag, authorization=client.authorization, requester=access.requester)
-            found = await access.find_manifest(manifest)
+            begins_pull = location == image.location and client.offline_core is None
+            found = await access.find_manifest(replace(manifest, begins_pull=begins_pull))
             walk.read(found.data, found.media_type)
         for digest, blob in walk.blobs.items():
             with suppress(PeerdError) if blob.urls else nullcontext():  # Clients get a foreign layer from its URL.
