@@ -20,6 +20,9 @@ def _fault(rule: int, needs: set[str], *changes: tuple[str, str, str]) -> Fault:
     return Fault(rule, needs, changes)
 
 
+_NO_SECOND_LOOK = "access/checks/fallbacks.py", "or self._is_denied_since(request, client, known)", ""
+"""Before a fallback is served, the node looks for denials once more. That would hide a fault of its first decision."""
+
 FAULTS = {
     "bytes-alone-replace-a-version": _fault(
         4,
@@ -70,6 +73,7 @@ FAULTS = {
         {"damage all", "damage consent", "read None", "outage before damage"},
         ("access/rules/decision.py", "elif known.is_public and is_anonymous:", "elif is_anonymous:"),
         ("access/rules/decision.py", "if is_denied(known, client):", "if False:"),  # A denial would hide the fault.
+        _NO_SECOND_LOOK,
     ),
     "refused-tag-is-ignored": _fault(
         2,
@@ -169,6 +173,7 @@ FAULTS = {
             "Facts(self.facts.local.report(question).facts)",
             "Facts(one for one in self.facts.local.report(question).facts if one.is_grant)",
         ),
+        _NO_SECOND_LOOK,
     ),
     "only-keepers-name-a-tag": _fault(
         5,
@@ -285,6 +290,7 @@ FAULTS = {
         {"parity", "read group/app"},
         ("access/rules/decision.py", "if facts.is_member(principal) else", "if True else"),
         ("access/rules/decision.py", "if is_denied(known, client):", "if False:"),  # A 404 would hide the fault.
+        _NO_SECOND_LOOK,
     ),
     "public-is-for-ever": _fault(
         11,

@@ -124,6 +124,7 @@ class Upstream:
 
     Attributes:
         has_tokens: whether nodes and containerd must exchange a password for a token of the registry.
+        asks_for_pauses: whether a 429 has `Retry-After`, so that even a new pull sends no request until then.
         readers: for some private repositories, how the names of their users begin. All users may read the others.
         expired: the users whose password or token is no longer valid.
         closed_at: when each repository that is or was private has become so.
@@ -142,6 +143,7 @@ class Upstream:
         self._is_model_held = is_model_held
         self._is_file_kept = is_file_kept
         self.has_tokens = has_tokens
+        self.asks_for_pauses = False
         self.refusal = refusal
         self.tags: dict[str, Version] = {}
         self.pushed: dict[str, list[Version]] = {}
@@ -281,7 +283,9 @@ class Upstream:
             return Reply(200, {"Content-Type": "text/html", **etag}, PAGE_BYTES)
         if self.outage == FIREWALL:
             return Reply(403, {"Content-Type": "text/html"}, b"<html>Blocked</html>")
-        return Reply(429 if self.outage == "429" else 502)
+        if self.outage == "429":
+            return Reply(429, {"Retry-After": "30"} if self.asks_for_pauses else {})
+        return Reply(502)
 
     def _login(self, authorization: str | None) -> tuple[str | None, bool]:
         """The user, and whether the login works."""

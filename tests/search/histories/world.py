@@ -327,6 +327,9 @@ class World:
         self.upstream.outage = kind
         self.upstream.fails = None
 
+    async def ask_for_pauses(self) -> None:
+        self.upstream.asks_for_pauses = True
+
     # The list
 
     async def list(self, name: str, tag: str, pool: str | None, copies: int | None) -> None:
