@@ -6,7 +6,7 @@ from tests.search.histories.history import ALL, KEEPER, WORKERS, History, Step
 from tests.search.histories.machine import EACH_POOL
 from tests.search.histories.parity.examples import EXAMPLES as ABOUT_PARITY
 from tests.search.histories.starts.examples import EXAMPLES as ABOUT_STARTS
-from tests.search.histories.upstream import AFTER, HANGS, LOGINS_FAIL, OUTAGES, PAGE
+from tests.search.histories.upstream import AFTER, DROPS, HANGS, LOGINS_FAIL, OUTAGES, PAGE
 from tests.search.histories.versions import FILE, IMAGES, INDEXES, MODEL, repository_of
 
 OPEN, CLOSED, OTHER = IMAGES
@@ -107,8 +107,9 @@ EXAMPLES = {
     ),
     "registry-hangs-in-the-pause-after-a-429": _history(
         _listed(OPEN, "x"),
+        _step("ask_for_pauses"),
         _step("outage", "429"),
-        *(_step("look_up", ALL, OPEN, then=pause) for pause in (4, 4, 4, 0)),
+        _step("look_up", ALL, OPEN),
         pools="xy",
         tried_in=(HANGS,),
     ),
@@ -559,6 +560,41 @@ EXAMPLES = {
         with_credential="a",
         has_tokens=True,
         tried_in=(PAGE,),
+    ),
+    "first-keeper-has-just-given-way": _history(
+        _step("read", "b", "alice", OPEN, then=0.5),
+        _step("list", ALL, OPEN, None, 2, then=6),
+        _step("lose", OPEN, "blobs", then=5),
+        _step("fill", KEEPER, "below the reserve", then=3),
+        pools="yxx",
+        with_credential="ab",
+        seed=647305117,
+        has_tokens=True,
+        has_small_tables=True,
+        asks_few=True,
+        tried_in=(DROPS,),
+    ),
+    "only-secret-is-denied-on-another-node": _history(
+        _step("pull", "c", "alice", CLOSED_INDEX, then=2),
+        _step("delete", CLOSED_INDEX, then=2),
+        _step("list", ALL, CLOSED_INDEX, None, 1),
+        _step("read_in_pod", "a", "alice", CLOSED_INDEX, then=0.5),
+        _step("outage", LOGINS_FAIL, then=0.5),
+        _step("outage", None, then=5),
+        _step("read_in_pod", "b", "alice", CLOSED_INDEX, then=0.5),
+        pools="xyx",
+        with_credential="ab",
+        has_provider=True,
+    ),
+    "image-is-made-private-during-the-check-for-pods": _history(
+        _step("pull", "b", None, OPEN, then=0.5),
+        _step("list", ALL, OPEN_INDEX, None, 1, then=6),
+        _step("make_private", repository_of(OPEN), then=0.5),
+        pools="xyx",
+        with_credential="a",
+        seed=647304805,
+        has_small_tables=True,
+        tried_in=(HANGS,),
     ),
     **ABOUT_STARTS,
     **ABOUT_PARITY,

@@ -87,14 +87,15 @@ class Containerd:
         chain = list(image.layers.values())[: list(image.layers).index(digest) + 1]
         return any(list(one.layers.values())[: len(chain)] == chain for one, _ in self.stored.values())
 
-    def store(self, image: Version, *, is_imported: bool = False) -> None:
+    def store(self, image: Version, *, is_imported: bool = False, by_digest: bool = False) -> None:
+        """A pull by digest moves no tag."""
         sources = () if is_imported else [SourceRepository(image.host, image.repository)]
         for digest, data in self._parts(image).items():
             if not self.is_unpacked(image, digest):
                 if not self.has(digest):
                     (self.folder / digest[7:]).write_bytes(data)
                 self._sources.setdefault(digest, set()).update(sources)
-        self.stored[image.tag] = image, time.time()
+        self.stored[f"{image.repository}@{image.id}" if by_digest else image.tag] = image, time.time()
         self._collect()
 
     def add_name(self, tag: str, image: Version) -> None:

@@ -160,7 +160,7 @@ class WorldOfParity(World):
         image = await pull.run(self.image_with, **pause)
         self.parity.check_pull(visit, pull, image, without, began)
         if image is not None:
-            machine.containerd.store(image)
+            machine.containerd.store(image, by_digest=wanted.tag is None)
         return image
 
     async def _without_peerd(self, machine: Machine, user: str | None, wanted: Wanted) -> Outcomes:

@@ -261,7 +261,7 @@ class Parity:
         by_secret = [one for one in answers if one.node == machine.name]
         verdicts = answers if by_secret else anonymous
         is_accepted = bool(verdicts) and all(one.status == 200 for one in verdicts)
-        is_stored = machine.containerd.stored.get(image.tag, [None])[0] is image and machine.process is not None
+        is_stored = any(one is image for one, _ in machine.containerd.stored.values()) and machine.process is not None
         has_layers = all(map(machine.containerd.has, image.parts))
         return is_accepted and is_stored and has_layers and not image.foreign and image in self._upstream.versions
 
