@@ -59,7 +59,8 @@ class StoredCache:
     def unpack(self, cache_dir: Path) -> Path:
         """Put the cache into a new folder. Returns that folder."""
         with tarfile.open(self.archive) as archive:
-            archive.extractall(cache_dir, filter="data")
+            archive.extraction_filter = getattr(tarfile, "data_filter", None)  # Debian 12's Python has no filters.
+            archive.extractall(cache_dir)
         return cache_dir
 
 
