@@ -27,6 +27,8 @@ export PYTHONDONTWRITEBYTECODE :=
 
 PYTEST := $(BIN)/python -m pytest --numprocesses $(JOBS) --dist loadfile --no-loadscope-reorder
 PIP_INSTALL := $(BIN)/python -m pip install --quiet --no-cache-dir --disable-pip-version-check
+# Only the test with Debian 12's PyTorch runs on that system's Python.
+DEBIAN_PYTHON := 3.11
 UV := $(BIN)/uv
 UV_INSTALL := scripts/like_pip.sh $(BIN)/python $(UV) pip install --quiet --cache-dir '$(CACHE)/uv' --python $(BIN)/python
 
@@ -163,7 +165,7 @@ compare-with-faults: $(VENV)/.installed-dev
 		PEERD_COMPARE_FAULT=$$fault $(BIN)/python -m pytest tests/search/compare/lazy | grep -A3 '^unintended' || exit 1; \
 	done
 
-COMPILE = $(UV) pip compile --quiet --upgrade --generate-hashes --no-emit-index-url --python-version 3.11 \
+COMPILE = $(UV) pip compile --quiet --upgrade --generate-hashes --no-emit-index-url \
 	--custom-compile-command "make lock"
 
 # Pin the newest dependencies that pyproject.toml allows.
@@ -176,15 +178,15 @@ lock: $(UV)
 	$(COMPILE) requirements/azure.in --no-deps --output-file requirements/azure.txt
 	$(COMPILE) requirements/hub.in --no-deps --output-file requirements/hub.txt
 	$(COMPILE) requirements/old-hub.in --no-deps --output-file requirements/old-hub.txt
-	$(COMPILE) requirements/transformers.in --output-file requirements/transformers.txt
+	$(COMPILE) requirements/transformers.in --python-version $(DEBIAN_PYTHON) --output-file requirements/transformers.txt
 	$(COMPILE) requirements/docs.in --output-file requirements/docs.txt
 
 # Fail if a pinned package of a node has a known vulnerability.
 audit: $(UV)
 	$(UV) tool run pip-audit --strict --disable-pip --require-hashes --requirement requirements/run.txt
 
-VERSIONS ?= lowest 3.13 3.14
-# Test the lowest allowed dependencies, and the newest on newer Pythons.
+VERSIONS ?= lowest-direct highest
+# Test the lowest allowed dependencies, and the newest.
 check-versions: $(VENV)/.installed-run $(UV)
 	scripts/check_versions.sh $(UV) $(VERSIONS)
 
@@ -258,7 +260,8 @@ $(VENV)/.installed-dev: $(UV) $(filter-out %/docs.txt,$(wildcard requirements/*.
 # In a separate folder, for the system's Python, which has PyTorch.
 $(VENV)/.installed-transformers: $(VENV)/.installed-dev requirements/transformers.txt
 	@rm -rf $(VENV)/transformers
-	@$(PIP_INSTALL) --require-hashes --target $(VENV)/transformers --requirement requirements/transformers.txt
+	@$(UV_INSTALL) --require-hashes --python-version $(DEBIAN_PYTHON) --target $(VENV)/transformers \
+		--requirement requirements/transformers.txt
 	@touch $@
 
 # In a separate folder too, so that its pins do not change the packages of the tests.

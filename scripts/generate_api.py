@@ -36,14 +36,14 @@ GENERATOR_OPTIONS = (
     "--generate-routers",
     "--disable-timestamp",
     "--no-allow-remote-refs",
-    "--python-version=3.11",
+    "--python-version=3.15",
     "--enum-field-as-literal=all",
     "--use-annotated",
     "--enable-faux-immutability",
     "--strict-nullable",
 )
 # Independent of the project's settings, which exclude app/api/ and may change.
-RUFF_OPTIONS = ("--isolated", "--no-cache", "--quiet", "--target-version=py311", "--line-length=120")
+RUFF_OPTIONS = ("--isolated", "--no-cache", "--quiet", "--target-version=py315", "--line-length=120")
 RUFF_RULES = (
     "--fix-only",
     "--select=F401,I,UP",
@@ -90,7 +90,7 @@ def with_docstrings(code: str, schemas: dict[str, Any]) -> str:
         return f'{match[0]}\n    """{schemas[match[1]]["description"]}"""\n'
 
     module, _, classes = code.partition("\nclass ")
-    module = module.replace("from __future__", '"""The documents of the API."""\n\nfrom __future__', 1)
+    module = module.replace("\nfrom ", '\n"""The documents of the API."""\n\nfrom ', 1)
     return module + re.sub(r"^class (\w+)\(.*\):$", with_docstring, "\nclass " + classes, flags=re.MULTILINE)
 
 

@@ -3,8 +3,6 @@
 
 """The documents of the API."""
 
-from __future__ import annotations
-
 from typing import Annotated, Literal, Union
 
 from pydantic import AwareDatetime, BaseModel, ConfigDict, Field, RootModel

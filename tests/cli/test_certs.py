@@ -46,6 +46,7 @@ def handshake(server: ssl.SSLContext, client: ssl.SSLContext, expected: str) -> 
         try:
             with server.wrap_socket(server_socket, server_side=True) as stream:
                 received.append(stream.getpeercert())
+                stream.send(b"!")
         except OSError as error:
             received.append(error)
             server_socket.close()

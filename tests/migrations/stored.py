@@ -59,8 +59,7 @@ class StoredCache:
     def unpack(self, cache_dir: Path) -> Path:
         """Put the cache into a new folder. Returns that folder."""
         with tarfile.open(self.archive) as archive:
-            archive.extraction_filter = getattr(tarfile, "data_filter", None)  # Debian 12's Python has no filters.
-            archive.extractall(cache_dir)
+            archive.extractall(cache_dir, filter="data")
         return cache_dir
 
 
