@@ -22,6 +22,7 @@ from pydantic import BaseModel, Field, ValidationError
 
 from app import __version__
 from app.content.retry_after import retry_after_seconds
+from app.http1 import TlsSocket
 from app.kubernetes.events import SERVICE_ACCOUNT, Pod, PodEvent, Unavailable
 
 CONNECT_SECONDS = 2.0
@@ -181,6 +182,7 @@ class ApiServer:
 def _tls_context() -> ssl.SSLContext:
     """Return a TLS context that verifies the server and, like Go's clients, accepts an intermediate CA as its root."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.sslsocket_class = TlsSocket
     context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
     return context
 

@@ -13,6 +13,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Self
 
+from app.http1 import TlsSocket
 from app.settings import TlsFiles
 
 _NO_CHECK_TIME = 0x200000
@@ -139,6 +140,7 @@ def _new_context(files: TlsFiles, protocol: int) -> ssl.SSLContext:
         raise ValueError(f"{files.key} is encrypted; save the key without a password")
 
     context = ssl.SSLContext(protocol)
+    context.sslsocket_class = TlsSocket
     context.minimum_version = ssl.TLSVersion.TLSv1_3
     try:
         context.load_cert_chain(files.cert, files.key, password=refuse_password)

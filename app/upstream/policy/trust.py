@@ -19,6 +19,7 @@ from weakref import WeakValueDictionary
 from cachetools import LRUCache
 
 from app.concurrency.reloading import Reloading
+from app.http1 import TlsSocket
 from app.settings.registry_hosts import RegistryTls
 from app.upstream.policy.url import Origin, RegistryAt
 
@@ -146,6 +147,7 @@ def _client_tls(settings: RegistryTls, authorities: Sequence[str | bytes]) -> Cl
 def _new_context(authorities: Iterable[str | bytes]) -> ssl.SSLContext:
     """Return a context that trusts the system's CAs and `authorities`, and verifies chains as Go does. Blocks."""
     context = ssl.create_default_context()
+    context.sslsocket_class = TlsSocket
     # Python's flags differ between its releases. In Go (`Certificate.Verify`), a chain may end at any trusted
     # certificate, even the server's own, and CAs need neither a key usage nor key identifiers.
     context.verify_flags = ssl.VERIFY_X509_TRUSTED_FIRST | ssl.VERIFY_X509_PARTIAL_CHAIN
