@@ -2,7 +2,7 @@
 
     python -m bench                 run all, in two to three hours
     python -m bench memory gossip   run these
-    python -m bench --spegel PATH   run all, and also compare with this program of Spegel
+    python -m bench --spegel PATH   run all, with this program of Spegel for its columns
     python -m bench --list
 
 Each benchmark is a module that also runs alone, with more options: `python -m bench.memory --help`. It prints its
@@ -27,13 +27,13 @@ HERE = Path(__file__).parent
 PAGE = HERE.parent / "docs" / "benchmarks.md"
 
 BENCHMARKS = {
+    "at_once": "four containerds that pull the same image at the same time",
     "flashcrowd": "eight nodes that pull the same image at the same time",
     "crowds": "up to 40 nodes that pull the same image, and are short of CPU time",
     "cloud": "one node and a registry that limits each connection",
     "containerd": "a rolling update through peerd, compared with pulls from the registry",
     "small_image": "the pull of a small image, on the first node and from a peer",
     "busy_node": "a pull on a node whose other pods use all its CPU time",
-    "spegel": "pulls without a mirror, with Spegel and with peerd; needs --spegel",
     "shared_link": "a pull on a link that 16 pods fill with their downloads",
     "pull_cpu": "the CPU time of nodes while containerd pulls from the registry and from a peer",
     "rollout": "a rolling update in which nodes unpack the next version in advance",
@@ -60,12 +60,13 @@ OPTIONS = {
 }
 """The part of the longest benchmarks that the page shows."""
 
+WITH_SPEGEL = ("at_once", "cloud", "containerd", "small_image", "busy_node")
+"""The benchmarks that take `--spegel`. Without it, their tables in the page stay as they are."""
+
 COMPARING = (
+    *WITH_SPEGEL,
     "flashcrowd",
     "crowds",
-    "cloud",
-    "small_image",
-    "busy_node",
     "shared_link",
     "pull_cpu",
     "overlaybd",
@@ -87,7 +88,7 @@ def main() -> int:
     parser.add_argument("names", nargs="*", choices=[*BENCHMARKS, []], help="benchmarks to run (default: all)")
     parser.add_argument("--list", action="store_true", help="list the benchmarks")
     parser.add_argument("--against", help=f"a release or a program, for {', '.join(COMPARING)}; not in the tables")
-    parser.add_argument("--spegel", type=Path, metavar="PATH", help="Spegel's program, for the benchmark spegel")
+    parser.add_argument("--spegel", type=Path, metavar="PATH", help=f"its program, for {', '.join(WITH_SPEGEL)}")
     arguments = parser.parse_args()
     if arguments.list:
         for name, summary in BENCHMARKS.items():
@@ -98,7 +99,7 @@ def main() -> int:
         print(f"== {name}: {BENCHMARKS[name]}", flush=True)
         began, ticks = time.monotonic(), processors.ticks()
         against = ["--against", arguments.against] if arguments.against and name in COMPARING else []
-        spegel = ["--spegel", str(arguments.spegel.resolve())] if arguments.spegel and name == "spegel" else []
+        spegel = ["--spegel", str(arguments.spegel.resolve())] if arguments.spegel and name in WITH_SPEGEL else []
         output, code = run([f"bench.{name}", *OPTIONS.get(name, ()), *against, *spegel])
         shares = processors.since(ticks)
         withheld = f"the host withheld {100 * shares.kept_back / shares.busy:.0f} %"
@@ -107,6 +108,9 @@ def main() -> int:
             f"== {name}: {'MISSED' if code else 'met its goals'} after {time.monotonic() - began:.0f} s\n", flush=True
         )
         has_missed |= code != 0
+        if name in WITH_SPEGEL and not spegel:
+            print(f"The page keeps its table of {name}, whose columns for Spegel need --spegel.\n", flush=True)
+            continue
         today = datetime.datetime.now(datetime.UTC).date()
         words = f'"{name} --spegel PATH"' if spegel else name
         caption = f"`make bench BENCH={words}` on {today}; {processor()}, {os.cpu_count()} cores; {withheld}."

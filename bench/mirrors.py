@@ -33,11 +33,12 @@ _SPEGEL_PORT = 5000
 
 @dataclass(frozen=True)
 class Machine:
-    """A host with its containerd and the process of its mirror, if it has one."""
+    """A host with its containerd and the process of its mirror, if it has one. Only Spegel needs `hosts_dir`."""
 
     host: Host
     containerd: Containerd
     mirror: Program | None
+    hosts_dir: Path | None = None
 
     def mirror_cpu_seconds(self) -> float:
         """Return the CPU time that the mirror has used so far."""
@@ -179,7 +180,7 @@ def _bare_machines(count: int, registry_port: int, *, has_spegel: bool) -> Itera
             containerd = Containerd(host, hosts_dir, programs=containerd_2())
             stack.callback(containerd.close)
             containerd.start()
-            machines.append(Machine(host, containerd, None))
+            machines.append(Machine(host, containerd, None, hosts_dir))
         yield Cluster(registry, machines)
 
 
@@ -190,6 +191,7 @@ def _start_spegel(program: Path, machine: Machine, join: Host) -> Program:
         *("--registry-addr", f":{_SPEGEL_PORT}"),
         *("--containerd-sock", machine.containerd.socket),
         *("--containerd-content-path", machine.containerd.content_dir),
+        *("--containerd-registry-config-path", str(machine.hosts_dir)),
         *("--bootstrap-kind", "dns"),  # As in its chart. An address resolves to itself, without a DNS server.
         *("--dns-bootstrap-domain", join.address),
     )

@@ -16,8 +16,8 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from bench.containerd import LAYERS, LINK_MBIT_PER_S, MIB, SIZE_MIB, formatted, new_image
-from bench.report import check, print_table
+from bench.containerd import LAYERS, LINK_MBIT_PER_S, MIB, SIZE_MIB, new_image
+from bench.report import check, median_and_range, print_table
 from tests.containerd.fleet import running_fleet
 from tests.support.oci import OciImage
 from tests.support.releases import program_of
@@ -44,7 +44,9 @@ def main() -> int:
             sides.reverse()
             print(f"peerd {ours[-1]:.2f} s, other version {others[-1]:.2f} s", flush=True)
     ratio = statistics.median(one / other for one, other in zip(ours, others, strict=True))
-    print_table(("peerd", "other version", "ratio"), [(formatted(ours), formatted(others), f"{ratio:.3f}")])
+    print_table(
+        ("peerd", "other version", "ratio"), [(median_and_range(ours), median_and_range(others), f"{ratio:.3f}")]
+    )
     return 0 if check("time relative to the other version", ratio, at_most=RATIO_MAX) else 1
 
 

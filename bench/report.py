@@ -1,5 +1,6 @@
 """Prints the results of a benchmark. `python -m bench` copies the table to docs/benchmarks.md, and nothing else."""
 
+import statistics
 from collections.abc import Iterable, Sequence
 
 
@@ -10,6 +11,11 @@ def print_table(columns: Sequence[str], rows: Iterable[Sequence[str]]) -> None:
     lines.insert(1, ["-" * first, *(":".rjust(width, "-") for width in others)])
     for name, *figures in lines:
         print(f"| {' | '.join([name.ljust(first), *map(str.rjust, figures, others)])} |", flush=True)
+
+
+def median_and_range(seconds: Sequence[float], *, decimals: int = 1) -> str:
+    """Format the times of several rounds."""
+    return f"{statistics.median(seconds):.{decimals}f} s ({min(seconds):.{decimals}f} to {max(seconds):.{decimals}f})"
 
 
 def check(name: str, value: float, *, at_most: float) -> bool:

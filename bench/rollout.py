@@ -20,8 +20,8 @@ from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 
-from bench.containerd import COPIES_MAX, MIB, formatted
-from bench.report import check, print_table
+from bench.containerd import COPIES_MAX, MIB
+from bench.report import check, median_and_range, print_table
 from tests.containerd.daemon import Containerd
 from tests.containerd.fleet import REGISTRY_NAME, Fleet, Machine, running_fleet
 from tests.containerd.kubelet import pull_image
@@ -84,7 +84,7 @@ def main() -> int:
             )
             print(f"{update.name}: {', '.join(f'{one:.2f} s' for one in rounds[update][-1])}", flush=True)
     by_node = {update: [list(one) for one in zip(*seconds, strict=True)] for update, seconds in rounds.items()}
-    rows = [(update.name, *map(formatted, nodes), f"{copies[update]:.2f}") for update, nodes in by_node.items()]
+    rows = [(update.name, *map(median_and_range, nodes), f"{copies[update]:.2f}") for update, nodes in by_node.items()]
     print_table(("update", "node 1", "node 2", "node 3", "copies"), rows)
     return 0 if all(list(goals(by_node, max(copies[HURRIED], copies[PREPARED])))) else 1
 

@@ -23,8 +23,7 @@ from functools import partial
 from pathlib import Path
 
 from bench.containerd import MIB
-from bench.report import check, print_table
-from bench.small_image import UNMIRRORED, formatted
+from bench.report import check, median_and_range, print_table
 from tests.containerd.daemon import Containerd
 from tests.containerd.fleet import REGISTRY_NAME, Machine, running_fleet
 from tests.containerd.kubelet import pull_image
@@ -40,6 +39,9 @@ FILE_BYTES = 256 * MIB
 LAYERS = 3
 POD_LISTENER = ("127.0.0.1", 5006)
 SERVERS = "198.18.0.*"
+
+UNMIRRORED = "direct.test"
+"""Another name of the registry, for which containerd has no mirror."""
 
 MULTIPLE_MAX = 1.25
 """How many times as long as without peerd the pull may take."""
@@ -168,7 +170,12 @@ def described(pull: Pull) -> str:
 def row(name: str, pulls: Sequence[Pull], without: Sequence[Pull]) -> tuple[str, ...]:
     """Return a row of the table."""
     ratio = median(pulls).seconds / median(without).seconds
-    return name, formatted([one.seconds for one in pulls]), f"{ratio:.2f}", f"{median(pulls).pod_mbit_per_s:.0f} Mbit/s"
+    return (
+        name,
+        median_and_range([one.seconds for one in pulls], decimals=2),
+        f"{ratio:.2f}",
+        f"{median(pulls).pod_mbit_per_s:.0f} Mbit/s",
+    )
 
 
 if __name__ == "__main__":

@@ -4,10 +4,12 @@ import os
 import signal
 import subprocess
 import sys
+from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
-from bench import spegel
+from bench import __main__ as runner
 from bench.__main__ import BENCHMARKS, PAGE, with_table
 from bench.busy_node import request_in
 
@@ -38,12 +40,22 @@ def test_failed_benchmark_leaves_the_page_unchanged() -> None:
     assert with_table(page, "a", "Traceback (most recent call last):\n", "Today.") == page
 
 
-def test_without_spegel_its_table_stays(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
-    monkeypatch.setattr(sys, "argv", ["spegel"])
-    assert spegel.main() == 0
-    output, page = capsys.readouterr().out, PAGE.read_text()
-    assert "--spegel" in output
-    assert with_table(page, "spegel", output, "Today.") == page
+@pytest.mark.parametrize(("options", "table"), [([], "old"), (["--spegel", "spegel"], "| new |")])
+def test_table_with_spegels_columns_is_replaced_only_with_spegel(
+    options: list[str], table: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    page = tmp_path / "page.md"
+    page.write_text("<!-- cloud -->\nold\n<!-- /cloud -->\n")
+
+    def run(_command: list[str]) -> tuple[str, int]:
+        return "| new |\n", 0
+
+    monkeypatch.setattr(runner, "PAGE", page)
+    monkeypatch.setattr(runner, "run", run)
+    monkeypatch.setattr(runner.processors, "since", lambda _ticks: SimpleNamespace(busy=1.0, kept_back=0.0))
+    monkeypatch.setattr(sys, "argv", ["bench", "cloud", *options])
+    assert runner.main() == 0
+    assert table in page.read_text().splitlines()
 
 
 @pytest.mark.parametrize(
