@@ -35,11 +35,9 @@
 with numbers, and what happens next. It must never contain a credential, a signature or a URL's query.
 """
 
-from typing import Self, TypeVar
+from typing import Self
 
 from app.response_date import ResponseDate
-
-_Error = TypeVar("_Error", bound=BaseException)
 
 NODE_CREDENTIAL_ADVICE = "give the node a credential with --registry-auth, which lets every pod pull what it opens"
 """The advice that error responses and the doctor give if upstream denies a request. If you reword it, retain the
@@ -119,7 +117,7 @@ class Unobtainable(ContentError):
     `of_upstream` is upstream's own error, if that is known.
     """
 
-    of_upstream: "UpstreamError | None" = None
+    of_upstream: UpstreamError | None = None
 
 
 class Overloaded(Unobtainable):
@@ -277,7 +275,7 @@ def repeated(error: PeerdError, responded_at: float, *, now: float) -> PeerdErro
     return copy
 
 
-def without_frames(error: _Error) -> _Error:
+def without_frames[Error: BaseException](error: Error) -> Error:
     """Remove the traceback and the causes from an error that will be stored, and return the error.
 
     A traceback keeps its stack frames alive, and so the files that their variables refer to would stay open.

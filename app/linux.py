@@ -1,18 +1,14 @@
-"""Linux calls and constants that Python lacks if it was built against an old C library, as conda-forge's builds are.
+"""Linux calls that Python lacks if it was built against an old C library, as conda-forge's builds are.
 
 What peerd can do should depend on the kernel that runs it, not on the system that built its Python. So other modules
-take these names from here, and never from `os` or `socket`.
+take these names from here, and never from `os`.
 """
 
 import ctypes
 import errno
 import os
 
-# From the kernel's headers. Only Alpha, PA-RISC and SPARC have other values.
-O_PATH = 0o10000000
-O_TMPFILE = 0o20000000 | os.O_DIRECTORY
-SEEK_DATA = 3
-TCP_USER_TIMEOUT = 18
+# From the kernel's headers.
 _MFD_CLOEXEC = 1
 
 _libc = ctypes.CDLL(None, use_errno=True)

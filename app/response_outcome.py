@@ -33,7 +33,7 @@ class ResponseOutcome(Enum):
     BROKEN = "broken off"
 
     @classmethod
-    def by(cls, error: BaseException) -> "ResponseOutcome":
+    def by(cls, error: BaseException) -> ResponseOutcome:
         """Return the outcome of a response whose sending failed with `error`."""
         error = cause_of(error)
         return cls.CLOSED if isinstance(error, ClientLeft) and not isinstance(error, ClientStalled) else cls.BROKEN

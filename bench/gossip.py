@@ -6,8 +6,6 @@ measures the index, `--cluster` only the clusters, `--up-to 1000` skips larger c
 Exits with 1 if a result misses its goal.
 """
 
-from __future__ import annotations
-
 import argparse
 import gc
 import random

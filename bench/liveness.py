@@ -86,6 +86,6 @@ def _is_healthy(probe: Probe, connect: Connect) -> bool:
         with connect() as wire:
             wire.allow_silence(probe.timeout_seconds)
             reply = wire.ask(probe.path, headers={"Connection": "close"})
-    except (OSError, EOFError):
+    except OSError, EOFError:
         return False
     return HTTPStatus.OK <= reply.status < HTTPStatus.BAD_REQUEST and reply.end is End.WHOLE

@@ -37,7 +37,7 @@ class Axis:
     label: str
     log: bool = False
 
-    def over(self, values: Iterable[float]) -> "Scale":
+    def over(self, values: Iterable[float]) -> Scale:
         """Return a scale that includes these values."""
         values = list(values)
         if not self.log:

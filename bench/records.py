@@ -21,7 +21,7 @@ _APPLICATION_DATA = 23
 _TYPE_AND_TAG_BYTES = 1 + 16
 
 
-def shake_hands(plain: socket.socket, context: ssl.SSLContext) -> "tuple[ssl.SSLSocket, Records]":
+def shake_hands(plain: socket.socket, context: ssl.SSLContext) -> tuple[ssl.SSLSocket, Records]:
     """Connect with TLS.
 
     Returns the socket for writing, and the received records. `context` must not be used for another handshake

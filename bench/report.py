@@ -10,7 +10,7 @@ def print_table(columns: Sequence[str], rows: Iterable[Sequence[str]]) -> None:
     first, *others = (max(3, *map(len, cells)) for cells in zip(*lines, strict=True))
     lines.insert(1, ["-" * first, *(":".rjust(width, "-") for width in others)])
     for name, *figures in lines:
-        print(f"| {' | '.join([name.ljust(first), *map(str.rjust, figures, others)])} |", flush=True)
+        print(f"| {' | '.join([name.ljust(first), *map(str.rjust, figures, others, strict=True)])} |", flush=True)
 
 
 def median_and_range(seconds: Sequence[float], *, decimals: int = 1) -> str:

@@ -91,7 +91,7 @@ class Row:
     """A line of the table whose simulation is running."""
 
     name: str
-    running: "Future[Outcome]"
+    running: Future[Outcome]
     table: list[tuple[str, ...]]
 
     def print_result(self) -> Outcome:

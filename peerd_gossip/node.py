@@ -1,7 +1,5 @@
 """`Gossip`, the library's main class, which connects the membership engine, replication and the transport."""
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
 import logging

@@ -20,7 +20,7 @@ import math
 from collections.abc import Awaitable, Callable, Coroutine, Hashable
 from dataclasses import dataclass
 from functools import partial
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final
 
 from cachetools import TTLCache
 
@@ -31,8 +31,6 @@ from app.content.location import BlobInRegistry, FileAtUrl, Requested
 from app.errors import PeerdError, UpstreamUnavailable, anew, without_frames
 from app.response_outcome import ClientLeft, cause_of
 from app.upstream.lookup_progress import LookupProgress, Probed, follow
-
-T = TypeVar("T")
 
 SUSPICION_SECONDS = 1.0
 """If upstream has not responded after this time, the node looks for a fallback. If there is one, the node sends a probe
@@ -104,7 +102,7 @@ class NoUsableResponse(Exception):
 
 
 @dataclass(frozen=True, slots=True)
-class Fallback(Generic[T]):
+class Fallback[T]:
     """What a client can get if upstream gives no usable response, and under which conditions.
 
     Attributes:
@@ -144,7 +142,7 @@ class PullStep:
 
 ALONE: Final = PullStep(is_first=True)
 
-FindFallback = Callable[[], Coroutine[Any, Any, Fallback[T] | Denied | None]]
+type FindFallback[T] = Callable[[], Coroutine[Any, Any, Fallback[T] | Denied | None]]
 """Looks for a fallback. If there is none, it returns None, or a `Denied` with the reason."""
 
 
@@ -219,7 +217,7 @@ class OutageDetector:
         progress = self._progress.get(pull)
         return -math.inf if progress is None else progress.peer_waited_at
 
-    async def result_or_fallback(
+    async def result_or_fallback[T](
         self,
         request: Hashable,
         location: Requested,
@@ -265,7 +263,7 @@ class OutageDetector:
                 asyncio.get_running_loop().call_later(self._served.ttl + 0.1, self._served.expire)
         return await fallback.serve(reason)
 
-    async def _after_failure(
+    async def _after_failure[T](
         self, failure: NoUsableResponse, location: Requested, find_fallback: FindFallback[T], step: PullStep
     ) -> Fallback[T]:
         """Return the fallback after a failed lookup. If none may be served, raise the error inside `failure`."""
@@ -278,7 +276,7 @@ class OutageDetector:
             raise anew(failure.error) from None
         return found
 
-    async def _is_upstream_down(self, location: Requested, fallback: Fallback[T], step: PullStep) -> bool:
+    async def _is_upstream_down[T](self, location: Requested, fallback: Fallback[T], step: PullStep) -> bool:
         """Probe upstream after a request has failed with an ambiguous error, and return whether upstream is down.
 
         For content on the keep list, a probe that times out also means that upstream is down. Without the probe, the
@@ -295,7 +293,7 @@ class OutageDetector:
         finally:
             self._activity[step.pull] = self._clock()
 
-    async def _ask(
+    async def _ask[T](
         self, request: Hashable, location: Requested, ask: Callable[[], Awaitable[T]], progress: LookupProgress
     ) -> T:
         def answered() -> None:
@@ -324,7 +322,7 @@ class OutageDetector:
         answered()
         return value
 
-    async def _fallback_if_late(
+    async def _fallback_if_late[T](
         self, asking: asyncio.Task[T], find_fallback: FindFallback[T], wait: _LookupWait
     ) -> Fallback[T] | None:
         """Wait briefly for `asking`, the request to upstream. If it is still running then, look for a fallback.
@@ -340,7 +338,7 @@ class OutageDetector:
         found = None if asking.done() else await _unless_done(asking, find_fallback())
         return found if isinstance(found, Fallback) else None
 
-    async def _gives_up(self, asking: asyncio.Task[T], fallback: Fallback[T], wait: _LookupWait) -> bool:
+    async def _gives_up[T](self, asking: asyncio.Task[T], fallback: Fallback[T], wait: _LookupWait) -> bool:
         """Probe upstream and wait, then return whether to stop waiting for `asking` and serve the fallback."""
         location, step = wait.location, wait.step
         was_down = self._down_hosts.get(location.host)
@@ -359,7 +357,7 @@ class OutageDetector:
             self._activity[step.pull] = self._clock()
         return not asking.done()
 
-    async def _wait_until(self, asking: asyncio.Task[T], deadline: Callable[[], float], pull: Hashable) -> None:
+    async def _wait_until[T](self, asking: asyncio.Task[T], deadline: Callable[[], float], pull: Hashable) -> None:
         """Wait until `asking` has ended or the deadline has passed. The deadline may move during the wait."""
         reached = -math.inf
         while not asking.done() and deadline() > reached:
@@ -371,7 +369,7 @@ class OutageDetector:
     def _is_silent(self, step: PullStep) -> bool:
         return not step.is_first and step.pull in self._silent_pulls
 
-    def _note_silence(self, pull: Hashable, asking: asyncio.Task[T]) -> None:
+    def _note_silence[T](self, pull: Hashable, asking: asyncio.Task[T]) -> None:
         """Remember that a request of this pull has timed out, so that its later requests wait only briefly.
 
         The timeout is forgotten if the lookup `asking` later ends with an authorization or a denial.
@@ -393,7 +391,7 @@ class OutageDetector:
             self._down_hosts.pop(location.host, None)
         return probed
 
-    def _continue(self, asking: asyncio.Task[T]) -> None:
+    def _continue[T](self, asking: asyncio.Task[T]) -> None:
         """Let a lookup finish in the background, or cancel it if too many are already doing so."""
 
         async def wait() -> None:
@@ -421,7 +419,7 @@ def _explained(error: PeerdError, denied: Denied) -> PeerdError:
     return copy
 
 
-async def _unless_done(asking: asyncio.Task[Any], search: Coroutine[Any, Any, T]) -> T | None:
+async def _unless_done[T](asking: asyncio.Task[Any], search: Coroutine[Any, Any, T]) -> T | None:
     """Return the result of `search`, or None as soon as the lookup `asking` has ended.
 
     A search may wait a long time for overloaded peers, and must not delay a lookup that has finished.

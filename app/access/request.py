@@ -10,7 +10,7 @@ import math
 from abc import ABC, abstractmethod
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Any, Generic, Literal, Protocol, TypeVar
+from typing import Any, Literal, Protocol
 
 from app.access.outages import SILENT_SECONDS
 from app.access.rules.decision import Identity
@@ -19,8 +19,6 @@ from app.content.location import BlobInRegistry, Login, ManifestInRegistry, Requ
 from app.content.names import Name, Resolution
 from app.errors import PeerdError, SourceLied
 from app.response_date import ResponseDate
-
-T = TypeVar("T")
 
 StaleKind = Literal["tag", "file", "model"]
 
@@ -40,7 +38,7 @@ class WrongSize(SourceLied):
 
 
 @dataclass(frozen=True, slots=True)
-class ContentVersion(Generic[T]):
+class ContentVersion[T]:
     """One version of a blob, manifest, file or model that could be served for a request.
 
     Attributes:
@@ -64,7 +62,7 @@ class ContentVersion(Generic[T]):
     usable_until: float = math.inf
     may_be_page: bool = False
 
-    def with_size(self, size: int | None) -> "ContentVersion[T]":
+    def with_size(self, size: int | None) -> ContentVersion[T]:
         """Return a copy of this version with another size.
 
         This runs for every request, and `dataclasses.replace` would be slow.
@@ -93,7 +91,7 @@ class ParentRepository:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class AccessRequest(Generic[T]):
+class AccessRequest[T]:
     """A client's request, as the authorizer sees it.
 
     Attributes:
@@ -144,7 +142,7 @@ class AccessRequest(Generic[T]):
         return self.digest_version.key if self.digest_version else None
 
 
-class UpstreamLookup(ABC, Generic[T]):
+class UpstreamLookup[T](ABC):
     """Asks upstream about the content of one `AccessRequest`, on behalf of the authorizer.
 
     There is a subclass for each kind of content. A lookup only reports what it finds, and the authorizer decides.
@@ -187,7 +185,7 @@ class UpstreamLookup(ABC, Generic[T]):
         """Return whether `ask` sends the identity's credential. A registry gets some only after a challenge."""
         return True
 
-    def by_digest(self, version: ContentVersion[T]) -> "tuple[AccessRequest[Any], UpstreamLookup[Any]] | None":  # noqa: ARG002
+    def by_digest(self, version: ContentVersion[T]) -> tuple[AccessRequest[Any], UpstreamLookup[Any]] | None:  # noqa: ARG002
         """For a tag, return the request and the lookup for the manifest to which it has resolved; otherwise None."""
         return None
 
@@ -214,7 +212,7 @@ class UpstreamLookup(ABC, Generic[T]):
         return version.size
 
 
-async def check_size(request: AccessRequest[T], lookup: UpstreamLookup[T], version: ContentVersion[T]) -> None:
+async def check_size[T](request: AccessRequest[T], lookup: UpstreamLookup[T], version: ContentVersion[T]) -> None:
     """Raise WrongSize if the content's real size differs from the size that upstream has reported."""
     if version.size is not None and version.size != (size := await lookup.true_size(version)):
         raise WrongSize(

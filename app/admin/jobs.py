@@ -1,7 +1,7 @@
 """A list of jobs by id, with a limit for running jobs. Jobs that have ended stay in the list for a while."""
 
 from collections.abc import Callable
-from typing import Generic, Protocol, TypeVar
+from typing import Protocol
 
 from cachetools import TTLCache
 
@@ -18,10 +18,7 @@ class _Job(Protocol):
         """Whether the job has ended."""
 
 
-Job = TypeVar("Job", bound=_Job)
-
-
-class JobList(Generic[Job]):
+class JobList[Job: _Job]:
     """Holds the running jobs and the recently ended jobs by id. `clock` returns the time in seconds."""
 
     def __init__(self, clock: Callable[[], float]) -> None:

@@ -15,8 +15,8 @@ from app.content.digest import Digest
 from app.content.reference import is_image
 from app.observability.formats import reported_id
 from app.observability.upstream_copies import UpstreamDownloads
-from app.peer_rpc.calls import DOWNLOADS, IMAGE_BLOBS, PULLS, Answered, Asked, Call
-from app.peer_rpc.documents import PARTS_MAX, BlobDownloads, BlobIds, ImageDigest, NodePulls, PullsRequest
+from app.peer_rpc.calls import DOWNLOADS, IMAGE_BLOBS, PULLS, Call
+from app.peer_rpc.documents import PARTS_MAX, BlobDownloads, BlobIds, Document, ImageDigest, NodePulls, PullsRequest
 from app.peer_rpc.nodes import OtherNodes
 from app.pull_tracker.record import Pull
 from app.pull_tracker.tracker import RECORDS_MAX
@@ -118,7 +118,7 @@ class PullLists:
         downloads = [one for response in reported for one in response.downloads if one.at >= since]
         return rollouts.copies_of(pulls, downloads, is_complete=has_all_pulls and len(responses) == len(names))
 
-    async def _ask(
+    async def _ask[Asked: Document, Answered: Document](
         self, names: Collection[str], call: Call[Asked, Answered], request: Asked, seconds: float
     ) -> dict[str, Answered]:
         responses, _ = await self._others.ask_all(names, call, request, seconds)

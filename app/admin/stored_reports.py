@@ -12,7 +12,6 @@ from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, suppress
 from dataclasses import replace
 from pathlib import Path
-from typing import Generic, TypeVar
 
 from app.admin.formats import SavedPulls
 from app.cache.layout import Layout, read_whole, write_whole
@@ -26,19 +25,17 @@ log = logging.getLogger(__name__)
 
 SAVE_SECONDS = 5.0
 
-_Saved = TypeVar("_Saved")
 
-
-class _File(Generic[_Saved]):
+class _File[Saved]:
     """A file with one dataclass. Failures are logged, because no request depends on the file."""
 
-    def __init__(self, path: Path, kind: type[_Saved]) -> None:
+    def __init__(self, path: Path, kind: type[Saved]) -> None:
         self._path = path
         self._kind = kind
-        self._saved: _Saved | None = None
+        self._saved: Saved | None = None
         self._is_failing = False
 
-    async def load(self) -> _Saved | None:
+    async def load(self) -> Saved | None:
         try:
             self._saved = await asyncio.to_thread(lambda: validated(self._kind, parsed(read_whole(self._path))))
         except FileNotFoundError:
@@ -47,7 +44,7 @@ class _File(Generic[_Saved]):
             log.warning("%s cannot be read, so its figures start again: %s", self._path, error)
         return self._saved
 
-    async def save(self, value: _Saved) -> None:
+    async def save(self, value: Saved) -> None:
         if value == self._saved:
             return
         try:

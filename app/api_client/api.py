@@ -6,7 +6,6 @@ The functions raise NodeRefused for an error response, and NodeUnreachable if th
 import json
 import time
 from dataclasses import asdict
-from typing import TypeVar
 from urllib.parse import quote, urlencode
 
 import httpx
@@ -27,8 +26,6 @@ from app.api.models import (
 from app.api_client.node import NodeClient, NodeUnreachable, fault_text
 from app.content import key_proof
 from app.content.reference import ALL_FILES, FileSelection
-
-_Model = TypeVar("_Model", bound=BaseModel)
 
 
 def status(node: NodeClient) -> Status:
@@ -119,9 +116,9 @@ def purge(node: NodeClient, target: str, *, all_nodes: bool, key: bytes | None =
     return _call(node, Purge, "DELETE", f"/api/v1/contents/{quote(target, safe=':')}{query}", None, **_proof(key))
 
 
-def _call(
-    node: NodeClient, model: type[_Model], method: str, target: str, body: bytes | None = None, **more: str
-) -> _Model:
+def _call[Model: BaseModel](
+    node: NodeClient, model: type[Model], method: str, target: str, body: bytes | None = None, **more: str
+) -> Model:
     headers = {"Accept": "application/json", "Content-Type": "application/json", **more}
     try:
         with node.request(method, target, headers=headers, body=body) as response:

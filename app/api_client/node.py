@@ -194,7 +194,7 @@ class NodeClient:
                     extensions={"target": sent.encode(), "trace": trace},
                 )
                 response = stack.enter_context(closing(client.send(request, stream=True)))
-            except (httpx.LocalProtocolError, UnicodeEncodeError):  # Their messages may quote a credential.
+            except httpx.LocalProtocolError, UnicodeEncodeError:  # Their messages may quote a credential.
                 raise BadRequest("a header of the request has an invalid character") from None
             except httpx.TransportError as error:
                 raise self._unreachable(method, error) from error

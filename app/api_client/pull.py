@@ -9,7 +9,6 @@ from contextlib import nullcontext
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
-from typing import TypeVar
 from urllib.parse import quote
 
 from app.api_client.byte_counter import ByteCounter
@@ -24,9 +23,6 @@ from app.content.manifest_document import ACCEPT, DOCUMENT_SIZE_MAX, BlobDescrip
 from app.content.reference import FileReference, ImageReference
 from app.content.requester import Requester
 from app.errors import ContentChanged, DigestMismatch, Unobtainable
-
-Part = TypeVar("Part")
-Result = TypeVar("Result")
 
 
 @dataclass(frozen=True, slots=True)
@@ -190,7 +186,7 @@ def _blob(node: NodeClient, blob: ImageBlob, *, counter: ByteCounter, layout: Oc
     return skipped_layer(blob.location.digest, errors)
 
 
-def in_parallel(
+def in_parallel[Part, Result](
     node: NodeClient, download: Callable[[NodeClient, Part], Result], parts: Sequence[Part], parallel: int
 ) -> list[Result]:
     """Call `download` for each item of `parts`, with up to `parallel` calls at once, and return the results.

@@ -122,7 +122,7 @@ class ChunkCache:
         self._is_handed_over = False
 
     @asynccontextmanager
-    async def open(self) -> "AsyncIterator[ChunkCache]":
+    async def open(self) -> AsyncIterator[ChunkCache]:
         """Lock the cache folder for the duration of the block, and load everything that earlier runs left there.
 
         Raises:

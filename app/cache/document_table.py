@@ -127,7 +127,7 @@ class DocumentTable:
     def _stored_kind(self, identity: str) -> DocumentKind:
         try:
             return self._kind_of(read_whole(self._path_of(identity)))
-        except (OSError, ValueError):
+        except OSError, ValueError:
             return DocumentKind.FILE
 
     def _append(self, identity: str, kind: DocumentKind, blocks: int) -> None:
@@ -176,7 +176,7 @@ class NameTable:
         try:
             text = self._table.read(name.identity)
             return None if text is None else Resolution.from_json(text)
-        except (OSError, ValueError):
+        except OSError, ValueError:
             return None
 
     def put(self, name: Name, resolution: Resolution) -> list[Name]:

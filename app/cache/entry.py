@@ -135,7 +135,7 @@ class Entry:
         return f"<Entry {self.meta.key} {self.present}/{self.meta.chunks} chunks, {self.readers} readers>"
 
     @classmethod
-    def create(cls, meta: Meta, folder: Path) -> "Entry":
+    def create(cls, meta: Meta, folder: Path) -> Entry:
         """Create an empty entry on disk. Raises OSError if the disk refuses it."""
         folder.mkdir(parents=True, exist_ok=True)
         # Delete files that a former entry has left here. Its readers still have the data in their open files.
@@ -145,7 +145,7 @@ class Entry:
         return cls(meta, folder)
 
     @classmethod
-    def load(cls, folder: Path) -> "Entry":
+    def load(cls, folder: Path) -> Entry:
         """Load an entry of an earlier run. Raises ValueError or OSError if it is damaged."""
         entry = cls(Meta.from_json(read_whole(folder / META_FILE)), folder)
         for index, state, checksum in read_records(folder / CHUNKS_FILE, entry.meta.chunks):
@@ -542,7 +542,7 @@ class Entry:
             write_whole(self.folder / META_FILE, meta.to_json())
         self.meta = meta
 
-    def pinned(self, first: int, stop: int) -> "_Pinned":
+    def pinned(self, first: int, stop: int) -> _Pinned:
         """Return a context manager that pins the chunks from `first` up to, but excluding, `stop`.
 
         If the block raises an exception, the chunks are hashed again before their next use (`distrust`).

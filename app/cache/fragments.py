@@ -66,7 +66,7 @@ class Fragments:
     def __contains__(self, fragment: int) -> bool:
         return fragment in self._sources or fragment in self._coming
 
-    def expect(self, fragments: Iterable[int], fetch: "asyncio.Future[None]") -> None:
+    def expect(self, fragments: Iterable[int], fetch: asyncio.Future[None]) -> None:
         """Record that `fetch` will deliver `fragments`. Fragments already in memory or being fetched are skipped."""
         missing = [fragment for fragment in fragments if fragment not in self]
         self._coming.update(dict.fromkeys(missing, fetch))
@@ -162,11 +162,11 @@ class AccessTrace:
         self._streaks: FIFOCache[int, int] = FIFOCache(STREAKS_MAX)
 
     @classmethod
-    def load(cls, folder: Path | None, size: int) -> "AccessTrace":
+    def load(cls, folder: Path | None, size: int) -> AccessTrace:
         """Return the stored trace of a blob of `size` bytes, or an empty trace if the file is missing or damaged."""
         try:
             return cls([] if folder is None else parse_fragments(read_whole(folder / ORDER_FILE).encode(), size))
-        except (OSError, ValueError):
+        except OSError, ValueError:
             return cls([])
 
     def save(self, folder: Path) -> int:

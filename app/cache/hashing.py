@@ -4,7 +4,7 @@ Whole blobs are verified with the hash function of their digest instead (`app.co
 """
 
 from collections.abc import Iterator, Sequence
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 from blake3 import blake3 as ChunkHash  # noqa: N812 -- a class, whatever the library calls it
 
@@ -16,7 +16,6 @@ if TYPE_CHECKING:
 
 __all__ = ["ChunkHash", "checksum_of", "hash_of", "read_buffers", "updated"]
 
-_Running = TypeVar("_Running", "_Hash", ChunkHash)
 
 _BUFFER_BYTES = 256 << 10
 """Number of bytes that are read from a file at once."""
@@ -49,7 +48,7 @@ def read_buffers(file: Storage, span: ByteRange) -> Iterator[memoryview]:
         position += len(data)
 
 
-def updated(running: _Running, parts: Sequence[Slice]) -> _Running:
+def updated[Running: (_Hash, ChunkHash)](running: Running, parts: Sequence[Slice]) -> Running:
     """Update the hash `running` with the bytes of the slices, and return it. Raises OSError.
 
     Blocks; call it in a thread.

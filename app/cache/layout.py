@@ -47,7 +47,6 @@ import sys
 import zlib
 from collections.abc import Iterator
 from dataclasses import asdict, dataclass
-from functools import lru_cache
 from pathlib import Path
 from typing import Annotated, Literal
 
@@ -88,15 +87,6 @@ _RECORDS_AT_ONCE = 128
 _TEMPORARY_DIGITS = 12
 
 
-@lru_cache(256)
-def _shared(text: str) -> str:
-    """Return one shared object for equal strings, to save memory.
-
-    `sys.intern` is not used, because Python 3.12 never frees interned strings.
-    """
-    return text
-
-
 @with_config(ConfigDict(extra="forbid"))
 @dataclass(frozen=True, slots=True)
 class Meta:
@@ -123,7 +113,7 @@ class Meta:
     def __post_init__(self) -> None:
         for name in ("media_type", "source"):  # Thousands of entries have the same values.
             if (text := getattr(self, name)) is not None:
-                object.__setattr__(self, name, _shared(text))
+                object.__setattr__(self, name, sys.intern(text))
 
     @property
     def chunks(self) -> int:
@@ -141,7 +131,7 @@ class Meta:
         return json.dumps({**asdict(self), "key": self.key.text, "digest": digest}, indent=1)
 
     @staticmethod
-    def from_json(text: str) -> "Meta":
+    def from_json(text: str) -> Meta:
         """Parse `meta.json`. Raises ValueError if it is incomplete or has impossible values."""
         meta = validated(Meta, parsed(text))
         if meta.chunks > CHUNKS_MAX:

@@ -48,7 +48,7 @@ class OpenFile:
 
     __slots__ = ("__weakref__", "_closing", "_fd", "_writing")
 
-    every: ClassVar[weakref.WeakSet["OpenFile"]] = weakref.WeakSet()
+    every: ClassVar[weakref.WeakSet[OpenFile]] = weakref.WeakSet()
 
     def __init__(self, fd: int) -> None:
         self._fd = fd
@@ -94,7 +94,7 @@ class OpenFile:
         Returns `offset` itself if the file system cannot tell.
         """
         try:
-            return os.lseek(self._fd, offset, linux.SEEK_DATA)
+            return os.lseek(self._fd, offset, os.SEEK_DATA)
         except OSError as error:
             return None if error.errno == errno.ENXIO else offset
 
@@ -188,7 +188,7 @@ class DataFile(OpenFile):
 def nameless(folder: Path) -> OpenFile:
     """Return a new unnamed file on the disk of `folder`, which is deleted when it is closed. Raises OSError."""
     try:
-        return OpenFile(os.open(folder, os.O_RDWR | linux.O_TMPFILE | os.O_CLOEXEC, 0o600))
+        return OpenFile(os.open(folder, os.O_RDWR | os.O_TMPFILE | os.O_CLOEXEC, 0o600))
     except OSError as error:
         # Not every file system supports O_TMPFILE (open(2)), for example overlayfs before Linux 6.6.
         if error.errno not in (errno.EOPNOTSUPP, errno.EISDIR, errno.EINVAL):

@@ -52,8 +52,8 @@ class Commands(ExampleCommand, click.Group):
         try:
             return super().resolve_command(ctx, args)
         except click.UsageError as error:
-            error.message += f" Available commands: {', '.join(self.list_commands(ctx))}."
-            raise
+            available = ", ".join(self.list_commands(ctx))
+            raise click.UsageError(f"{error.format_message()} Available commands: {available}.", ctx) from None
 
     def invoke(self, ctx: click.Context) -> Any:
         """Run the selected command, and turn expected errors into a message and an exit code."""

@@ -77,7 +77,7 @@ def hub_authorization(environment: Mapping[str, str]) -> str | None:
         try:
             token = path.read_text(errors="replace").strip()
             origin = str(path)
-        except (FileNotFoundError, NotADirectoryError):
+        except FileNotFoundError, NotADirectoryError:
             return None
         except OSError as error:
             reason = f"cannot read the hub's token from {path}: {error.strerror}"

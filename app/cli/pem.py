@@ -2,7 +2,6 @@
 
 from collections.abc import Callable
 from pathlib import Path
-from typing import TypeVar
 
 from cryptography import x509
 from cryptography.exceptions import UnsupportedAlgorithm
@@ -10,8 +9,6 @@ from cryptography.hazmat.primitives.asymmetric.types import PrivateKeyTypes
 from cryptography.hazmat.primitives.serialization import load_pem_private_key
 
 from app.errors import PeerdError
-
-_Content = TypeVar("_Content")
 
 
 class PemUnreadable(PeerdError):
@@ -28,7 +25,7 @@ def read_key(file: Path) -> PrivateKeyTypes:
     return _read(file, lambda data: load_pem_private_key(data, password=None), "a private key")
 
 
-def _read(file: Path, load: Callable[[bytes], _Content], name: str) -> _Content:
+def _read[Content](file: Path, load: Callable[[bytes], Content], name: str) -> Content:
     try:
         return load(file.read_bytes())
     except OSError as error:

@@ -28,7 +28,7 @@ class CpuReading(NamedTuple):
     used_seconds: float
     waited_seconds: float
 
-    def starved_seconds_since(self, earlier: "CpuReading") -> float:
+    def starved_seconds_since(self, earlier: CpuReading) -> float:
         """Return for how long the process was starved between the two readings, which must be of the same thread."""
         used = self.used_seconds - earlier.used_seconds
         waited = self.waited_seconds - earlier.waited_seconds
@@ -40,7 +40,7 @@ def read_cpu(schedstat: Path = Path("/proc/thread-self/schedstat")) -> CpuReadin
     try:
         _ran, waited_nanoseconds, *_ = schedstat.read_bytes().split()
         return CpuReading(time.process_time(), int(waited_nanoseconds) / 1e9)
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return None
 
 

@@ -6,7 +6,7 @@ import math
 from collections.abc import Callable, Hashable, Sequence
 from concurrent.futures import Executor
 from dataclasses import dataclass
-from typing import Generic, Protocol, TypeVar
+from typing import Protocol
 
 from cachetools import LRUCache
 
@@ -27,12 +27,8 @@ class _HasProblems(Protocol):
         """Sentences for the log that say why some settings could not be read."""
 
 
-Key = TypeVar("Key", bound=Hashable)
-Value = TypeVar("Value", bound=_HasProblems)
-
-
 @dataclass(slots=True)
-class _Loaded(Generic[Value]):
+class _Loaded[Value: _HasProblems]:
     """The state of one key.
 
     `value` has the latest settings, `reading` is the file read in progress, and `read_at` is when the last read ended.
@@ -43,7 +39,7 @@ class _Loaded(Generic[Value]):
     read_at: float = -math.inf
 
 
-class Reloading(Generic[Key, Value]):
+class Reloading[Key: Hashable, Value: _HasProblems]:
     """Caches settings by key, and reads them again when they are needed and more than a few seconds old.
 
     A problem in the settings is logged when it appears, and not again at each read.

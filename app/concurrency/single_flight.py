@@ -6,17 +6,13 @@ next one sends the request again.
 
 import asyncio
 from collections.abc import Awaitable, Callable, Hashable
-from typing import Generic, TypeVar
-
-Key = TypeVar("Key", bound=Hashable)
-Answer = TypeVar("Answer")
 
 
 class _CallerCancelled(Exception):
     """The caller that sent the request was cancelled."""
 
 
-class SingleFlight(Generic[Key, Answer]):
+class SingleFlight[Key: Hashable, Answer]:
     """Lets concurrent callers with the same key share one request."""
 
     def __init__(self) -> None:
@@ -49,7 +45,7 @@ class SingleFlight(Generic[Key, Answer]):
             del self._in_flight[key], answer
 
 
-def mark_retrieved(answer: "asyncio.Future[Answer]") -> None:
+def mark_retrieved[Answer](answer: asyncio.Future[Answer]) -> None:
     """Mark a future's error as retrieved, so that asyncio does not log it if no task awaits the future."""
     if not answer.cancelled():
         answer.exception()

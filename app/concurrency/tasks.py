@@ -7,11 +7,10 @@ the node continues to serve. If it breaks a loop that the node needs all the tim
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Coroutine
-from typing import Any, Self, TypeVar
+from typing import Any, Self
 
 log = logging.getLogger(__name__)
 
-T = TypeVar("T")
 
 RESTART_SECONDS = 10.0
 """The pause before a failed loop starts again, so that a lasting defect neither floods the log nor occupies the CPU."""
@@ -26,7 +25,7 @@ class Tasks:
     def __len__(self) -> int:
         return len(self._tasks)
 
-    def create_task(self, work: Coroutine[Any, Any, T], *, name: str) -> asyncio.Task[T]:
+    def create_task[T](self, work: Coroutine[Any, Any, T], *, name: str) -> asyncio.Task[T]:
         """Run `work` in the background, and return its task. The task need not be awaited: its error is logged."""
         task = asyncio.get_running_loop().create_task(work, name=name)
         self._tasks.add(task)

@@ -13,10 +13,7 @@ import asyncio
 import ctypes
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
-from typing import Self, TypeVar, TypeVarTuple, Unpack
-
-Arguments = TypeVarTuple("Arguments")
-Result = TypeVar("Result")
+from typing import Self, Unpack
 
 DISK_THREADS = 16
 """The size of the `disk` pool. Hashing a file takes one thread, so at most this many files are hashed in parallel."""
@@ -45,7 +42,9 @@ class Threads:
         # Joined in a thread, because the pool's threads may still need the event loop.
         await loop.run_in_executor(None, self._disk.shutdown)
 
-    async def disk(self, function: Callable[[Unpack[Arguments]], Result], *args: *Arguments) -> Result:
+    async def disk[*Arguments, Result](
+        self, function: Callable[[Unpack[Arguments]], Result], *args: *Arguments
+    ) -> Result:
         """Run a function that reads, hashes or deletes in a thread of the disk pool, and return its result."""
         return await asyncio.get_running_loop().run_in_executor(self._disk, function, *args)
 

@@ -53,7 +53,7 @@ class ContainerdVersion(NamedTuple):
     patch: int = 0
 
     @classmethod
-    def parse(cls, version: str | None) -> "ContainerdVersion | None":
+    def parse(cls, version: str | None) -> ContainerdVersion | None:
         """Parse a version. Returns None if `version` is None or lacks `major.minor`, as in some builds from source."""
         match = re.search(r"(\d+)\.(\d+)(?:\.(\d+))?", version or "")
         return cls(int(match[1]), int(match[2]), int(match[3] or 0)) if match else None

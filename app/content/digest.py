@@ -55,9 +55,9 @@ class Digest:
         """Hash `data`, and return its digest."""
         return cls(algorithm, hashlib.new(algorithm, data).hexdigest())
 
-    def hasher(self) -> "_Hash":
+    def hasher(self) -> _Hash:
         """Return a new hash object for this digest's algorithm."""
-        return hashlib.new(self.algorithm)
+        return hashlib.sha256() if self.algorithm == "sha256" else hashlib.sha512()
 
     def __str__(self) -> str:
         return f"{self.algorithm}:{self.hex}"

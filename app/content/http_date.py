@@ -8,6 +8,6 @@ def parse_http_date(text: str | None) -> float | None:
     """Return the date in seconds since the epoch, or None if it is missing or invalid. The default zone is UTC."""
     try:
         moment = parsedate_to_datetime(text or "")
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         return None
     return moment.replace(tzinfo=moment.tzinfo or UTC).timestamp()

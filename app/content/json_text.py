@@ -7,14 +7,12 @@ only when `validated` is called, so creating an instance directly costs no valid
 import json
 from collections.abc import Callable
 from functools import cache
-from typing import Annotated, Any, TypeVar
+from typing import Annotated, Any
 
 from pydantic import AfterValidator, Field, PlainSerializer, PlainValidator, TypeAdapter, ValidationError
 
 from app.content.digest import Digest
 from app.errors import BadRequest
-
-Value = TypeVar("Value")
 
 
 def _printable(text: str) -> str:
@@ -40,7 +38,7 @@ def parsed(text: str | bytes) -> Any:
         raise ValueError("JSON that is nested too deeply") from None
 
 
-def validated(kind: type[Value], fields: object) -> Value:
+def validated[Value](kind: type[Value], fields: object) -> Value:
     """Convert parsed JSON to the type `kind`. Raises ValueError with one line about the first invalid field.
 
     Unlike pydantic's own message, that line does not quote the input, which may contain a signed URL.

@@ -108,16 +108,16 @@ class ContentKey:
         return cls.of_url(f"{base}?{rest}", validator, encoding) if rest != query and validator.is_unique else None
 
     @property
-    def next_copy(self) -> "ContentKey":
+    def next_copy(self) -> ContentKey:
         """The key under which the file is downloaded again if the cached copy under this key is damaged."""
         return ContentKey(f"{self.impersonal}~{hashlib.sha256(f'after {self.text}'.encode()).hexdigest()[:32]}")
 
-    def personal(self, fingerprint: str) -> "ContentKey":
+    def personal(self, fingerprint: str) -> ContentKey:
         """Return a key for one user's own copy of this file. `fingerprint` is the hash of the user's credential."""
         return ContentKey(f"{self.text}~{hashlib.sha256(f'{self.text} {fingerprint}'.encode()).hexdigest()[:32]}")
 
     @property
-    def impersonal(self) -> "ContentKey":
+    def impersonal(self) -> ContentKey:
         """The key from which `personal` or `next_copy` derived this key, or else this key itself."""
         return ContentKey(self.text.partition("~")[0])
 

@@ -163,7 +163,7 @@ class FileAtUrl:
         return credential_of(self.authorization, self.headers)
 
     @property
-    def plain(self) -> "FileAtUrl":
+    def plain(self) -> FileAtUrl:
         """The same location without the client's `headers`."""
         return replace(self, headers=())
 

@@ -95,7 +95,7 @@ class Platform:
         """Return this node's platform. The system is always Linux, because that is what containers see."""
         return cls.parse(f"linux/{platform.machine()}")
 
-    def matches(self, other: "Platform") -> bool:
+    def matches(self, other: Platform) -> bool:
         """Return whether `other` is the same platform. A missing variant means the usual variant."""
         return self.spelled_out == other.spelled_out
 

@@ -55,32 +55,32 @@ class Name:
         return cls(hashlib.sha256(f"scope:{scope}".encode()).hexdigest())
 
     @classmethod
-    def of_imports(cls, scope: "Name") -> Self:
+    def of_imports(cls, scope: Name) -> Self:
         """Return the key that a node advertises if it has imported an image of repository `scope` from a file."""
         return cls(hashlib.sha256(f"imports:{scope.identity}".encode()).hexdigest())
 
     @classmethod
-    def of_deleted(cls, name: "Name") -> Self:
+    def of_deleted(cls, name: Name) -> Self:
         """Return the lookup key for what a tag or URL referred to before upstream deleted it."""
         return cls(hashlib.sha256(f"deleted:{name.identity}".encode()).hexdigest())
 
     @classmethod
-    def of_pulled(cls, tag: "Name") -> Self:
+    def of_pulled(cls, tag: Name) -> Self:
         """Return the lookup key for a tag's digest in a containerd that has pulled it from the tag's repository."""
         return cls(hashlib.sha256(f"pulled:{tag.identity}".encode()).hexdigest())
 
     @classmethod
-    def of_imported(cls, tag: "Name") -> Self:
+    def of_imported(cls, tag: Name) -> Self:
         """Return the lookup key for a tag's digest in a containerd that has got the image in any other way."""
         return cls(hashlib.sha256(f"imported:{tag.identity}".encode()).hexdigest())
 
     @classmethod
-    def of_former(cls, tag: "Name") -> Self:
+    def of_former(cls, tag: Name) -> Self:
         """Return the lookup key for a tag's previous digest. It is stored only if that image was fully cached."""
         return cls(hashlib.sha256(f"former:{tag.identity}".encode()).hexdigest())
 
     @classmethod
-    def of_kept(cls, name: "Name") -> Self:
+    def of_kept(cls, name: Name) -> Self:
         """Return the lookup key for the version of the tag or URL `name` that a node keeps cached permanently."""
         return cls(hashlib.sha256(f"kept:{name.identity}".encode()).hexdigest())
 
@@ -95,17 +95,17 @@ class Name:
         return cls(hashlib.sha256(f"url:{named_url(url)}".encode()).hexdigest())
 
     @classmethod
-    def of_variant(cls, url: "Name", fingerprint: str) -> Self:
+    def of_variant(cls, url: Name, fingerprint: str) -> Self:
         """Return the lookup key for the version of `url` that upstream sent to the credential with this hash."""
         return cls(hashlib.sha256(f"variant:{url.identity} {fingerprint}".encode()).hexdigest())
 
     @classmethod
-    def of_uncacheable(cls, url: "Name", fingerprint: str) -> Self:
+    def of_uncacheable(cls, url: Name, fingerprint: str) -> Self:
         """Return the lookup key for a record that `url` cannot be cached for the credential with hash `fingerprint`."""
         return cls(hashlib.sha256(f"uncacheable:{url.identity} {fingerprint}".encode()).hexdigest())
 
     @classmethod
-    def of_any_variant(cls, url: "Name") -> Self:
+    def of_any_variant(cls, url: Name) -> Self:
         """Return the lookup key for a record that `url` has had different content depending on the request headers.
 
         The record holds the latest such version. Without it, there is no need to look up per-client versions.
@@ -113,7 +113,7 @@ class Name:
         return cls(hashlib.sha256(f"any variant:{url.identity}".encode()).hexdigest())
 
     @classmethod
-    def of_alike(cls, url: "Name", fingerprint: str) -> Self:
+    def of_alike(cls, url: Name, fingerprint: str) -> Self:
         """Return the lookup key for a record that certain request headers make no difference for a URL.
 
         `fingerprint` is the hash of those headers. The record holds the version of the file that upstream sent both
@@ -178,7 +178,7 @@ class Resolution:
         """The commit of a model's branch or tag. It is None for the version of a file, which has a size."""
         return self.validator.etag if self.validator is not None and self.size is None else None
 
-    def agrees_with(self, other: "Resolution") -> bool:
+    def agrees_with(self, other: Resolution) -> bool:
         """Return whether both resolutions refer to the same manifest or to the same version of a file."""
         return (self.digest, self.validator) == (other.digest, other.validator)
 

@@ -42,7 +42,7 @@ _URL_LENGTH_MAX: Final = 16 << 10
 _UNSENDABLE: Final = re.compile(r"[^\x21-\x7e]")
 
 
-def parse_reference(text: str) -> "Reference":
+def parse_reference(text: str) -> Reference:
     """Parse the reference of an image, a file or a model; raises BadRequest if it is none of them."""
     if text.startswith(("http://", "https://")):
         return FileReference.parse(text)
@@ -51,7 +51,7 @@ def parse_reference(text: str) -> "Reference":
     return ModelReference.parse(text) if "://" in text else ImageReference.parse(text)
 
 
-def full_text(reference: "Reference | ContentKey") -> str:
+def full_text(reference: Reference | ContentKey) -> str:
     """Return the complete text of a reference or key, from which a node can parse it again.
 
     Unlike the result of `str`, the text includes a URL's password, folders and query.
@@ -59,7 +59,7 @@ def full_text(reference: "Reference | ContentKey") -> str:
     return reference.url if isinstance(reference, FileReference) else str(reference)
 
 
-def exact_text(reference: "Reference") -> str:
+def exact_text(reference: Reference) -> str:
     """Return the text by which a goal is looked up. For a URL, it has the whole path, but no password or query."""
     return exact_name(reference.url) if isinstance(reference, FileReference) else str(reference)
 

@@ -27,12 +27,12 @@ class ImagePart:
     digest: Digest
 
     @classmethod
-    def of(cls, media_type: str, data: bytes) -> "ImagePart":
+    def of(cls, media_type: str, data: bytes) -> ImagePart:
         """Create a blob or manifest from its bytes, and compute its digest."""
         return cls(media_type, data, Digest.of(data))
 
     @classmethod
-    def of_json(cls, media_type: str, document: object) -> "ImagePart":
+    def of_json(cls, media_type: str, document: object) -> ImagePart:
         """Create a blob or manifest whose bytes are `document`, encoded as JSON."""
         return cls.of(media_type, json.dumps(document).encode())
 

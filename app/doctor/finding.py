@@ -2,10 +2,10 @@
 
 from dataclasses import dataclass
 from enum import StrEnum
-from typing import TYPE_CHECKING, NamedTuple, Self
+from typing import NamedTuple, Self
 
-if TYPE_CHECKING:
-    from app.api import models
+# The models are slow to load, and a new node waits for `peerd hosts install`.
+lazy from app.api import models
 
 
 class Severity(StrEnum):
@@ -54,19 +54,17 @@ class Finding:
     addition: Addition | None = None
 
     @classmethod
-    def of_api(cls, found: "models.Finding") -> Self:
+    def of_api(cls, found: models.Finding) -> Self:
         """Convert a finding from the API model that a node has sent."""
         addition = Addition(found.addition.option, found.addition.value) if found.addition else None
         verdict = Severity(found.verdict)
         return cls(found.subject, verdict, found.seen, found.advice, tuple(found.lines), found.size_bytes, addition)
 
-    def to_api(self, nodes: list[str]) -> "models.Finding":
+    def to_api(self, nodes: list[str]) -> models.Finding:
         """Convert a warning or a failure to its API model.
 
         `nodes` are the nodes that report it.
         """
-        from app.api import models  # noqa: PLC0415 - slow to load, and a new node waits for `peerd hosts install`
-
         return models.Finding(
             verdict="failed" if self.verdict is Severity.FAILED else "warning",
             subject=self.subject,

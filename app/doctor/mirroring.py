@@ -39,6 +39,9 @@ from app.containerd.mirrors.lookup import DEFAULT
 from app.doctor.finding import Finding, Severity, failed, ok, warning
 from app.settings import Settings
 
+# The HTTP client is slow to load, and a new node waits for `peerd hosts install`.
+lazy from app.upstream.auth.credentials import CredentialFile
+
 # The first version of containerd that supports `hosts.toml`.
 _OLDEST_CONTAINERD = (1, 5)
 # The first version of containerd that looks for `igzip` on its PATH.
@@ -313,9 +316,6 @@ def observe_mirroring(settings: Settings, url: str | None = None) -> MirroringFa
 def _unknown_passwords(settings: Settings, facts: ConfigFacts, mirrors: tuple[MirrorFileFacts, ...]) -> tuple[str, ...]:
     if facts.config is None or not facts.config.passwords:
         return ()
-    # Imported late, because the HTTP client is slow to load, and a new node waits for `peerd hosts install`.
-    from app.upstream.auth.credentials import CredentialFile  # noqa: PLC0415
-
     servers = {one.registry for one in mirrors}
     servers |= {url.rpartition("://")[2].partition("/")[0] for one in mirrors for url in one.hosts or ()}
     credentials = CredentialFile(None if settings.consent == "upstream" else settings.registry_auth)

@@ -9,7 +9,7 @@ import logging
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from app.containerd.config import ContainerdVersion
 from app.doctor import bypass_causes
@@ -27,13 +27,11 @@ If another program rewrites a `hosts.toml`, `app/containerd/mirrors/watcher.py` 
 Such a rewrite therefore does not fail two regular checks in a row, and is not reported as a fault.
 """
 
-_Result = TypeVar("_Result")
-
 
 class RunInThread(Protocol):
     """Runs a blocking function, such as one that reads files, outside the event loop."""
 
-    def __call__(self, function: Callable[[], _Result], /) -> Awaitable[_Result]:
+    def __call__[Result](self, function: Callable[[], Result], /) -> Awaitable[Result]:
         """Call `function` in a thread, and return an awaitable for its result."""
 
 

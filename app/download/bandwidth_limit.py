@@ -127,7 +127,7 @@ class OwnSchedule:
 @dataclass(frozen=True, slots=True)
 class _Waiting:
     count: int
-    called: "asyncio.Future[None]"
+    called: asyncio.Future[None]
 
 
 class BandwidthLimit:

@@ -120,7 +120,7 @@ class Fill:
 
     # For `Downloader`, on the event loop
 
-    def sink(self, candidate: Candidate) -> "FillSink":
+    def sink(self, candidate: Candidate) -> FillSink:
         """Return a sink that writes the bytes of one candidate to this fill, from `position` on."""
         self.kind = candidate.kind
         return FillSink(self, trusted=candidate.trusted, expected=self._verified_checksums())
@@ -142,7 +142,7 @@ class Fill:
         """Return the range of the bytes that are not written yet. At least one byte must be missing."""
         return ByteRange(self.position, self.span.stop)
 
-    def complete(self, sink: "FillSink") -> bytes:
+    def complete(self, sink: FillSink) -> bytes:
         """Check the chunk and return its checksum.
 
         Raises:

@@ -22,7 +22,6 @@ import time
 from collections.abc import AsyncIterator, Callable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from dataclasses import dataclass, field
-from typing import Generic, TypeVar
 from weakref import WeakValueDictionary
 
 from app.backoff import backoff_seconds
@@ -31,8 +30,6 @@ from app.content.requester import Requester
 from app.content.source import Content, Demand
 from app.download.parallelism import Parallelism
 from app.errors import TooManyConnections, UpstreamUnavailable
-
-Waiter = TypeVar("Waiter")
 
 PREFETCHES, PREFETCHES_MIN = 7, 4
 """How many prefetches of one host's content may run at once, whether they ask upstream or peers. A prefetch is a fetch
@@ -71,13 +68,13 @@ def prefetches(most: int, link_share: float) -> int:
 
 
 @dataclass(slots=True, eq=False)
-class _QueueItem(Generic[Waiter]):
+class _QueueItem[Waiter]:
     waiter: Waiter
     demand: Demand
     has_room: Callable[[], bool]
 
 
-class Queue(Generic[Waiter]):
+class Queue[Waiter]:
     """A priority queue of fetches that wait to begin. It does no I/O.
 
     Fetches that a client waits for go first, then fetches with a raised priority, then the rest.
@@ -122,7 +119,7 @@ class _RequesterPool:
 
     requester: Requester
     free: int
-    hosts: "WeakValueDictionary[str, Host]" = field(default_factory=WeakValueDictionary)
+    hosts: WeakValueDictionary[str, Host] = field(default_factory=WeakValueDictionary)
 
 
 class Host:
@@ -246,7 +243,7 @@ class Host:
 
     @asynccontextmanager
     async def _turn(
-        self, queue: "Queue[asyncio.Future[None]]", demand: Demand, has_room: Callable[[], bool]
+        self, queue: Queue[asyncio.Future[None]], demand: Demand, has_room: Callable[[], bool]
     ) -> AsyncIterator[None]:
         called = asyncio.get_running_loop().create_future()
         queue.put(called, demand, has_room)
@@ -267,7 +264,7 @@ class Host:
             else:
                 queue.remove(called)
 
-    def _count(self, queue: "Queue[asyncio.Future[None]]", change: int) -> None:
+    def _count(self, queue: Queue[asyncio.Future[None]], change: int) -> None:
         if queue is self._for_prefetch:
             self._prefetches += change
             return

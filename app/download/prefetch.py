@@ -153,7 +153,7 @@ class _PrefetchPlan:
         """
         return self.whole and not (self.content.may_expire or self.content.is_for_containerd)
 
-    def shares_lead_with(self, other: "_PrefetchPlan") -> bool:
+    def shares_lead_with(self, other: _PrefetchPlan) -> bool:
         """Return whether the file of `other` counts against this file's memory budget for unread prefetched chunks.
 
         A background download does not count against a client's file, because background work gives way to clients.

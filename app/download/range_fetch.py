@@ -53,7 +53,7 @@ more than this many gaps, the whole chunk is requested instead, because one requ
 class FillTable(Protocol):
     """The methods of `Downloader` that a range fetch uses."""
 
-    def claim(self, fetch: "RangeFetch", index: int) -> Fill | None:
+    def claim(self, fetch: RangeFetch, index: int) -> Fill | None:
         """Return the fill of the chunk that `fetch` has reached; None if it must skip that chunk. Raises OSError."""
 
     def commit_chunk(self, content: Content, fill: Fill, sink: FillSink) -> None:
@@ -65,13 +65,13 @@ class FillTable(Protocol):
     def has_room(self, entry: Entry) -> bool:
         """Return whether chunks of this entry may be fetched beyond the read-ahead of its clients."""
 
-    def streams(self, entry: Entry) -> list["RangeFetch"]:
+    def streams(self, entry: Entry) -> list[RangeFetch]:
         """Return the fetches that download the entry's whole file, because upstream ignores `Range`."""
 
     def end_unplanned_fills(self, entry: Entry) -> None:
         """End the entry's fills that no range fetch plans to complete, so that their clients start new fetches."""
 
-    def check_clients(self, fetch: "RangeFetch") -> None:
+    def check_clients(self, fetch: RangeFetch) -> None:
         """Make sure that no client waits for a chunk that `fetch` has skipped, or will not reach soon."""
 
 
@@ -181,7 +181,7 @@ class RangeFetch(Fetch):
             self.stop = self.transfer.cut(stop) if isinstance(self.transfer, _RangeTransfer) else stop
         self.chunks.end_unplanned_fills(self.entry)
 
-    def leave_to(self, stream: "RangeFetch") -> None:
+    def leave_to(self, stream: RangeFetch) -> None:
         """End this fetch, and pass its priority to `stream`, which has reached chunk `next` first."""
         self.stop = self.next
         self.end()

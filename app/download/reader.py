@@ -76,7 +76,7 @@ class _Read:
 class Reading:
     """One client reading one blob or file."""
 
-    def __init__(self, reader: "Reader", content: Content, entry: Entry) -> None:
+    def __init__(self, reader: Reader, content: Content, entry: Entry) -> None:
         self.content = content
         self.entry = entry
         self._reader = reader
@@ -109,7 +109,7 @@ class Reading:
         """Return whether the first chunk may never arrive, even if other chunks do. See `Downloader.is_stalled`."""
         return self._reader.downloader.is_stalled(self.entry, 0, seconds)
 
-    async def slices(self, wanted: ByteRange | None = None) -> AsyncGenerator[Slice, None]:
+    async def slices(self, wanted: ByteRange | None = None) -> AsyncGenerator[Slice]:
         """Yield the bytes of `wanted`, or of the whole content if it is None, as slices in order.
 
         A slice is a range of an open file or of a chunk in memory, and is ready to be sent when it is yielded. Close
@@ -158,7 +158,7 @@ class Reading:
                                 position += arrived.count
                         entry.touch(index, index + 1, cache.clock())
 
-    async def slices_together(self, wanted: ByteRange) -> AsyncGenerator[Slice, None]:
+    async def slices_together(self, wanted: ByteRange) -> AsyncGenerator[Slice]:
         """Yield the same slices as `slices`, but obtain all bytes before yielding any.
 
         Use this only for short ranges, because all their chunks stay pinned.
@@ -180,7 +180,7 @@ class Reading:
         failure = self._reader.downloader.recent_failure(self.content.key)
         return None if failure is None or self._first_missing(wanted) is None else failure
 
-    def without_upstream(self) -> "Reading":
+    def without_upstream(self) -> Reading:
         """Return a reading of the same entry that never asks upstream. It is valid only while this reading is open."""
         return Reading(self._reader, replace(self.content, location=None), self.entry)
 
@@ -283,7 +283,7 @@ class Reading:
         """Return whether another fetch has cached chunk `index` since this client found it missing or corrupt."""
         return self.entry.has(index) and self._reader.cache.is_fresh(self.entry, index)
 
-    async def _arriving(self, fill: Fill, rest: ByteRange, cursor: Cursor) -> AsyncGenerator[Slice, None]:
+    async def _arriving(self, fill: Fill, rest: ByteRange, cursor: Cursor) -> AsyncGenerator[Slice]:
         """Yield the bytes of `rest` that lie in the fill's chunk, as soon as clients may read them.
 
         Ends early if the fill has failed but another fetch has cached the chunk.
@@ -500,7 +500,7 @@ class Reader:
         return index
 
 
-def _save_trace(cache: ChunkCache, reference: "weakref.ref[Entry]") -> None:
+def _save_trace(cache: ChunkCache, reference: weakref.ref[Entry]) -> None:
     if (entry := reference()) is not None:
         try:
             cache.save_trace(entry)

@@ -70,7 +70,7 @@ class Uncached:
     @contextlib.asynccontextmanager
     async def reading(
         self, content: Content, wanted: Sequence[ByteRange], body: UnreadBody | None
-    ) -> AsyncIterator["UncachedResponse"]:
+    ) -> AsyncIterator[UncachedResponse]:
         """Open the file for one client, who will read the `wanted` ranges. See `BlobFinder.reading`.
 
         `body` is an open response that contains those ranges. It is closed when the block ends. If `body` is None, the
@@ -96,7 +96,7 @@ class Uncached:
                 await passing.buffer(ByteRange(min(wanted).start, max(wanted).stop))
             yield passing
 
-    async def _counted(self, body: UnreadBody, size: int | None) -> AsyncGenerator[bytes, None]:
+    async def _counted(self, body: UnreadBody, size: int | None) -> AsyncGenerator[bytes]:
         """Yield the bytes of `body` within the bandwidth limits, and count them.
 
         Raises SourceLied instead of yielding the last bytes if the body is longer than expected.
@@ -182,7 +182,7 @@ class UncachedResponse:
         if not await self._buffer_until(span.stop):
             raise Unobtainable("the file cannot be cached, so request its ranges in ascending order")
 
-    async def slices(self, wanted: ByteRange | None) -> AsyncGenerator[Slice, None]:
+    async def slices(self, wanted: ByteRange | None) -> AsyncGenerator[Slice]:
         """Yield the bytes of `wanted`, or all if it is None. Each slice is valid until the next is requested."""
         position = self._start if wanted is None else wanted.start
         await self._skip_to(position)

@@ -6,4 +6,15 @@ from app.http1.pool import Pool
 from app.http1.response import Response, ask
 from app.http1.tls_socket import TlsSocket
 
-__all__ = ["HANG_UPS", "Connection", "Headers", "NotHttp", "Parsed", "Pool", "Response", "TlsHangUp", "TlsSocket", "ask"]
+__all__ = [
+    "HANG_UPS",
+    "Connection",
+    "Headers",
+    "NotHttp",
+    "Parsed",
+    "Pool",
+    "Response",
+    "TlsHangUp",
+    "TlsSocket",
+    "ask",
+]

@@ -16,9 +16,6 @@ import time
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
-from typing import TypeVar
-
-Result = TypeVar("Result")
 
 NOT_YET = (BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError)
 HANG_UPS = (ConnectionError, ssl.SSLEOFError, ssl.SSLZeroReturnError, ssl.SSLSyscallError)
@@ -124,7 +121,7 @@ class Connection:
             except HANG_UPS:
                 self._unsent.clear()
 
-    def _within_tls(self, operation: Callable[[], Result]) -> Result:
+    def _within_tls[Result](self, operation: Callable[[], Result]) -> Result:
         while True:
             with suppress(ssl.SSLWantReadError):
                 return operation()
@@ -135,7 +132,7 @@ class Connection:
             else:
                 self._incoming.write_eof()
 
-    def in_thread(self, operation: Callable[[], Result], seconds: float) -> Result:
+    def in_thread[Result](self, operation: Callable[[], Result], seconds: float) -> Result:
         """Repeat `operation` whenever the socket is ready, and return its result. This blocks the thread.
 
         Raises TimeoutError after `seconds`.
@@ -150,7 +147,7 @@ class Connection:
             if (left := until - time.monotonic()) <= 0 or not self._poll(events, left):
                 raise TimeoutError("timed out")
 
-    async def on_loop(self, operation: Callable[[], Result]) -> Result:
+    async def on_loop[Result](self, operation: Callable[[], Result]) -> Result:
         """Repeat `operation` as `in_thread` does, but wait on the event loop, and without a timeout."""
         await asyncio.sleep(0)  # A fast server must not keep other tasks from running.
         loop = asyncio.get_running_loop()

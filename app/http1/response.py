@@ -36,7 +36,7 @@ def ask(
     *,
     silence_seconds: float,
     until: float = math.inf,
-) -> "Response":
+) -> Response:
     """Send a request, and return the response as soon as its headers have been read.
 
     `target` is sent unchanged, and `Content-Length` is added for a body. The whole response must arrive before `until`,

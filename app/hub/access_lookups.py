@@ -5,7 +5,6 @@ A lookup asks the hub whether it accepts an identity (no token, or the client's 
 """
 
 from dataclasses import dataclass, field
-from typing import TypeVar
 
 from app.access.request import ContentVersion, Inconclusive, UpstreamLookup
 from app.access.rules.decision import ANONYMOUS, Identity
@@ -18,8 +17,6 @@ from app.hub.metadata_cache import MetadataCache, Stored
 from app.hub.response import HubDenied
 from app.hub.source import Unlisted
 from app.hub.target import Target
-
-T = TypeVar("T")
 
 
 @dataclass(frozen=True, slots=True)
@@ -162,7 +159,7 @@ class ResponseLookup(UpstreamLookup[Responded]):
         return _version(self._metadata, known[1], responded, is_private=is_private)
 
 
-def _version(metadata: MetadataCache, found: Resolution, details: T, *, is_private: bool) -> ContentVersion[T]:
+def _version[T](metadata: MetadataCache, found: Resolution, details: T, *, is_private: bool) -> ContentVersion[T]:
     """Wrap a stored file list or response in a `ContentVersion`, the object to which the authorizer grants access.
 
     Access is recorded for this metadata, and not for the files that it describes. That is enough, because a client can

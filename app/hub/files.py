@@ -5,7 +5,7 @@ import copy
 from collections.abc import Awaitable, Callable
 from contextlib import aclosing
 from dataclasses import dataclass, field, replace
-from typing import Self, TypeVar
+from typing import Self
 
 from cachetools import LRUCache
 
@@ -29,8 +29,6 @@ from app.hub.target import Target
 from app.observability.content_labels import Labels
 from app.observability.formats import Label
 from app.resolver.blobs import BlobFinder, Found
-
-T = TypeVar("T")
 
 
 @dataclass(frozen=True, slots=True)
@@ -114,7 +112,7 @@ class HubFiles:
         key = ContentKey.of_url(location.url, Validator(file.response.headers["etag"], None, None))
         return self._blob_finder.file(location, Resolution(location.size), key)
 
-    async def read(self, file: HubFile, read: Callable[[Found], Awaitable[T]], token: str | None = None) -> T:
+    async def read[T](self, file: HubFile, read: Callable[[Found], Awaitable[T]], token: str | None = None) -> T:
         """Find a file, call `read` with it, and return the result.
 
         If the file cannot be downloaded, wait until the hub responds to a request for the file's first byte, and call
@@ -145,7 +143,7 @@ class HubFiles:
         if (seen := self._compared.get((digest, listed.etag))) is None:
             try:
                 seen = self._compared[digest, listed.etag] = await self._hashed(await self._find(file), listed)
-            except (PeerdError, OSError, EOFError):
+            except PeerdError, OSError, EOFError:
                 return Seen()
         return seen
 

@@ -15,7 +15,7 @@ import copy
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
 from dataclasses import replace
 from functools import partial
-from typing import Self, TypeVar
+from typing import Self
 
 from app.access.checks.content_access import ContentAccess
 from app.access.outages import SILENT_SECONDS
@@ -41,8 +41,6 @@ from app.resolver.build import Core
 from app.resolver.documents import Documents
 from app.settings.values import HubLocation
 from app.upstream.hub_api import HubApi
-
-T = TypeVar("T")
 
 CONCURRENT_FILES = 8
 """How many files `Hub.all_files` and `Hub.copied_files` look up at once, so that a large repository does not flood the
@@ -133,7 +131,7 @@ class Hub:
         else:
             yield Streamed.of(repository.listing.paths_info(asked[0]))
 
-    async def file(
+    async def file[T](
         self, target: Target, authorization: str | None, read: Callable[[HubResponse, Found], Awaitable[T]]
     ) -> T:
         """Call `read` with the hub's response about a file and with the file's content, and return its result.
@@ -259,7 +257,7 @@ class Hub:
             return await self._repository_of(
                 await self.access.authorizer.authorize(replace(request, timeout_seconds=seconds), lookup)
             )
-        except (Unlisted, HubDenied, UpstreamUnavailable, UpstreamForbidden, SourceLied):
+        except Unlisted, HubDenied, UpstreamUnavailable, UpstreamForbidden, SourceLied:
             return None
 
     def _whole(self, target: Target, authorization: str | None) -> AccessRequest[Listed]:
@@ -308,7 +306,7 @@ class Hub:
                 return self._parent(target)
         return None
 
-    def _request(self, target: str, scope: Name, authorization: str | None) -> AccessRequest[T]:
+    def _request[T](self, target: str, scope: Name, authorization: str | None) -> AccessRequest[T]:
         client = Identity(authorization)
         return AccessRequest(
             location=FileAtUrl(f"{self.source.url}/{target}", requester=Requester.NODE),
@@ -359,7 +357,7 @@ async def _each(find: Callable[[Target], Awaitable[HubFile]], targets: Iterable[
     try:
         async with asyncio.TaskGroup() as group:
             tasks = [group.create_task(one(target)) for target in targets]
-    except ExceptionGroup as errors:  # With `except*`, Python 3.11.2 of Debian 12 would wrap the error again.
+    except ExceptionGroup as errors:
         raise errors.exceptions[0] from None
     return [task.result() for task in tasks]
 

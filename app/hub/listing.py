@@ -84,7 +84,7 @@ class ListedFile:
         """
         return Seen(is_expected=True) if git_hash == self.etag else Seen(start=start)
 
-    def git_hash(self) -> "_Hash":
+    def git_hash(self) -> _Hash:
         """Return a hash object that computes Git's hash of this file, once it is updated with the file's bytes."""
         return hashlib.sha1(b"blob %d\0" % self.size, usedforsecurity=False)
 
@@ -102,7 +102,7 @@ class FileListing:
         """Return the JSON that nodes store and exchange. The same entries in the same order give the same bytes."""
         return json.dumps(list(self._entries.values()), sort_keys=True, separators=(",", ":")).encode()
 
-    def __add__(self, page: "FileListing") -> "FileListing":
+    def __add__(self, page: FileListing) -> FileListing:
         return FileListing([*self._entries.values(), *page._entries.values()])
 
     def __len__(self) -> int:

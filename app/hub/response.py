@@ -183,7 +183,7 @@ def _without_xet(body: bytes) -> bytes:
         return body
     try:
         document = json.loads(body, object_hook=lambda one: {key: one[key] for key in one if key not in _XET_KEYS})
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return body
     # Non-ASCII characters stay escaped: hubs truncate texts within a surrogate pair, and UTF-8 cannot encode half of
     # one.

@@ -56,7 +56,7 @@ def stored_kept_copies(layout: Layout, unsaved: str | None = None) -> dict[str, 
     """
     try:
         return KEPT_JSON.validate_json(unsaved or read_whole(layout.kept))
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return {}
     except (OSError, ValueError) as error:
         log.warning("cannot read %s, so kept content is looked up again: %s", layout.kept, type(error).__name__)

@@ -65,7 +65,7 @@ class _ApiObject(BaseModel):
 
     metadata: _Metadata
     spec: _Spec = _Spec()
-    items: list["_ApiObject"] = []
+    items: list[_ApiObject] = []
     message: str = ""
 
 
@@ -90,8 +90,8 @@ class ApiServer:
         except (ConfigException, OSError) as error:
             raise NoAccount(str(error)) from error
         self._client = ApiClient(configuration)
-        # Since Python 3.13, urllib3's own context refuses CAs without key identifiers or a key usage. Older clusters
-        # have those, and Kubernetes' Go clients accept them. urllib3 loads the CA into this context.
+        # urllib3's own context refuses CAs without key identifiers or a key usage. Older clusters have those,
+        # and Kubernetes' Go clients accept them. urllib3 loads the CA into this context.
         self._client.rest_client.pool_manager.connection_pool_kw["ssl_context"] = _tls_context()
         self._client.user_agent = f"peerd/{__version__}"
         self._pod = pod

@@ -11,7 +11,7 @@ from concurrent.futures import Future
 from contextlib import asynccontextmanager, suppress
 from datetime import UTC, datetime
 from functools import partial
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 from pydantic import TypeAdapter, ValidationError
 
@@ -61,7 +61,6 @@ started. The checks are no more frequent than the kubelet's heartbeats, so they 
 TAINT_AT_FAILURE_SECONDS = 5.0
 """How long a node that is exiting with an error tries to remove the startup taint."""
 
-_Result = TypeVar("_Result")
 _OnTaint = Callable[[str | None], None]
 """A callback that gets the reason why the startup taint cannot be removed, or None when the taint is gone."""
 
@@ -69,7 +68,7 @@ _OnTaint = Callable[[str | None], None]
 class Reports:
     """Reports this node's state as events on its pod. Outside a Kubernetes cluster, it does nothing."""
 
-    def __init__(self, server: "ApiServer | None") -> None:
+    def __init__(self, server: ApiServer | None) -> None:
         self._server = server
         self._lifecycle = Lifecycle()
         self._queue = EventQueue(random.SystemRandom())  # Events need unique names, also across nodes.
@@ -201,14 +200,14 @@ async def release_node(settings: Settings, environ: Mapping[str, str]) -> None:
         await _release(server, settings.startup_taint)
 
 
-async def _release(server: "ApiServer", key: str | None) -> None:
+async def _release(server: ApiServer, key: str | None) -> None:
     if key:
         with suppress(TimeoutError):
             async with asyncio.timeout(TAINT_AT_FAILURE_SECONDS):
                 await _remove_taint(server, key)
 
 
-def _server(settings: Settings, environ: Mapping[str, str]) -> "ApiServer | None":
+def _server(settings: Settings, environ: Mapping[str, str]) -> ApiServer | None:
     """Return a client for the API server, or None outside a cluster or if peerd cannot use the server."""
     if not environ.get("KUBERNETES_SERVICE_HOST"):
         return None
@@ -244,7 +243,7 @@ def _node_state(node: NodeServices) -> NodeState:
     )
 
 
-async def _zone(server: "ApiServer") -> str | None:
+async def _zone(server: ApiServer) -> str | None:
     """Return the zone of the pod's node, or None if it has no zone label.
 
     If the label is invalid or cannot be read in time, log a warning and return None.
@@ -269,7 +268,7 @@ async def _zone(server: "ApiServer") -> str | None:
     return None
 
 
-async def _remove_taint_when_due(server: "ApiServer", key: str, node: NodeServices) -> None:
+async def _remove_taint_when_due(server: ApiServer, key: str, node: NodeServices) -> None:
     """Remove the startup taint when that is due, and again if it comes back while the node is new."""
     began = time.monotonic()
     while True:
@@ -280,7 +279,7 @@ async def _remove_taint_when_due(server: "ApiServer", key: str, node: NodeServic
 
 
 async def keep_untainted(
-    server: "ApiServer", key: str, report: _OnTaint, *, pause_seconds: float = TAINT_RECHECK_SECONDS
+    server: ApiServer, key: str, report: _OnTaint, *, pause_seconds: float = TAINT_RECHECK_SECONDS
 ) -> None:
     """Remove the startup taint from the pod's node, and remove it again if it comes back.
 
@@ -291,7 +290,7 @@ async def keep_untainted(
         await asyncio.sleep(pause_seconds)
 
 
-async def _remove_taint(server: "ApiServer", key: str, report: _OnTaint = lambda _: None) -> None:
+async def _remove_taint(server: ApiServer, key: str, report: _OnTaint = lambda _: None) -> None:
     """Remove the startup taint from the pod's node, retrying until that succeeds or the task is cancelled."""
     failures = 0
     is_logged = False
@@ -314,9 +313,9 @@ async def _remove_taint(server: "ApiServer", key: str, report: _OnTaint = lambda
             return
 
 
-async def _in_daemon_thread(call: Callable[[], _Result]) -> _Result:
+async def _in_daemon_thread[Result](call: Callable[[], Result]) -> Result:
     """Call a function in a daemon thread, so that a silent API server cannot delay the node's exit."""
-    result: Future[_Result] = Future()
+    result: Future[Result] = Future()
     result.set_running_or_notify_cancel()
 
     def run() -> None:

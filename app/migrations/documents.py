@@ -32,7 +32,7 @@ class Documents:
         with self.attempt():
             try:
                 document: Document = json.loads(self.unsaved.get(path) or read_whole(path))
-            except (FileNotFoundError, ValueError):
+            except FileNotFoundError, ValueError:
                 return {}
             return document
         return {}

@@ -135,7 +135,7 @@ class Labels:
             saved = await asyncio.to_thread(lambda: SavedLabels.model_validate_json(unsaved or read_whole(self._path)))
         except FileNotFoundError:
             return
-        except (OSError, ValueError):
+        except OSError, ValueError:
             log.warning("%s cannot be read: content has no name until it is requested again", self._path)
         else:
             if saved.consent == self.consent:

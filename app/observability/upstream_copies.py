@@ -70,7 +70,7 @@ class Received:
             whole -= size - len(chunk_range(last, self.size, size))
         return min(whole, self.count)
 
-    def add(self, other: "Received") -> None:
+    def add(self, other: Received) -> None:
         """Merge another node's record for the same blob into this record."""
         self.count += other.count
         self.bitmap |= other.bitmap

@@ -8,7 +8,7 @@ call a path or a required field that the last release rejects, if that release c
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from inspect import isawaitable
-from typing import Generic, Literal, TypeVar
+from typing import Literal
 from urllib.parse import quote
 
 from starlette.requests import Request
@@ -28,12 +28,9 @@ from peerd_gossip import Member
 
 LARGE_SIZE_MAX = 1 << 20
 
-Asked = TypeVar("Asked", bound=Document)
-Answered = TypeVar("Answered", bound=Document)
-
 
 @dataclass(frozen=True, slots=True)
-class Call(Generic[Asked, Answered]):
+class Call[Asked: Document, Answered: Document]:
     """One kind of call, which a node can both send and serve.
 
     For a GET, `path` is a template into which the request's fields are inserted, such as `/orders/bring/{id}`.

@@ -10,7 +10,8 @@ from contextlib import suppress
 from functools import partial
 
 from app.errors import SourceError, SourceUnavailable
-from app.peer_rpc.calls import Answered, Asked, Call
+from app.peer_rpc.calls import Call
+from app.peer_rpc.documents import Document
 from app.swarm.client import Declined, Members, PeerClient, asking
 from app.swarm.policy import ReplyKind
 from peerd_gossip import MemberState, key_hash
@@ -44,14 +45,18 @@ class OtherNodes:
         """Return whether another live node advertises `key`, a key from `app.cache.advertised`."""
         return self._gossip is not None and bool(self._gossip.holders(key_hash(key)))
 
-    async def ask_now(self, name: str, call: Call[Asked, Answered], request: Asked, seconds: float) -> Answered | None:
+    async def ask_now[Asked: Document, Answered: Document](
+        self, name: str, call: Call[Asked, Answered], request: Asked, seconds: float
+    ) -> Answered | None:
         """Call a node at once, without queueing, and return its response, or None if the call fails.
 
         This is for calls that a client may be waiting for.
         """
         return await asking.one(name, partial(self._send, call=call, request=request, seconds=seconds))
 
-    async def ask(self, name: str, call: Call[Asked, Answered], request: Asked) -> Answered:
+    async def ask[Asked: Document, Answered: Document](
+        self, name: str, call: Call[Asked, Answered], request: Asked
+    ) -> Answered:
         """Queue a call to one node, and return its response.
 
         Raises SourceError if the node fails, is busy, or does not know the call or the requested job.
@@ -59,7 +64,9 @@ class OtherNodes:
         async with self._slots:
             return await self._send(name, call, request)
 
-    async def _send(self, name: str, call: Call[Asked, Answered], request: Asked, seconds: float = 0.0) -> Answered:
+    async def _send[Asked: Document, Answered: Document](
+        self, name: str, call: Call[Asked, Answered], request: Asked, seconds: float = 0.0
+    ) -> Answered:
         member = self._gossip.member(name) if self._gossip else None
         if member is None:
             raise SourceUnavailable(f"{name} is no longer a member")
@@ -70,7 +77,7 @@ class OtherNodes:
                 raise SourceUnavailable(f"{name} does not know the instruction; it has probably restarted") from error
             raise SourceUnavailable(f"{name} is running too many instructions; try again later") from error
 
-    async def ask_all(
+    async def ask_all[Asked: Document, Answered: Document](
         self, names: Iterable[str], call: Call[Asked, Answered], request: Asked, seconds: float | None = None
     ) -> tuple[dict[str, Answered], dict[str, SourceError]]:
         """Send a call to all nodes in `names`, and return the responses and the errors by node name.

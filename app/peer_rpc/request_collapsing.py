@@ -33,7 +33,7 @@ from collections.abc import Callable, Collection, Coroutine, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 from cachetools import FIFOCache, LRUCache, TTLCache
 from starlette.requests import Request
@@ -70,7 +70,6 @@ from peerd_gossip import Member
 
 log = logging.getLogger(__name__)
 
-T = TypeVar("T")
 
 HOPS = 2
 """The value of the field `hops` in a request that the peer may forward to further nodes.
@@ -231,7 +230,7 @@ class PeerCollapser:
                 break
         return None
 
-    async def _post(
+    async def _post[T](
         self,
         member: Member,
         path: str,

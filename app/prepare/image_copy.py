@@ -155,7 +155,7 @@ class ImageCopy:
             await self._progressed.wait()
         return blob.size if self._has_ended else self._received[blob.digest]
 
-    async def iter_bytes(self, blob: BlobDescriptor) -> AsyncGenerator[bytes, None]:
+    async def iter_bytes(self, blob: BlobDescriptor) -> AsyncGenerator[bytes]:
         """Yield the bytes of a blob as they are downloaded. The caller must verify them.
 
         Raises PeerdError if the blob cannot be fetched, and OSError if the cache cannot be read.
@@ -174,7 +174,7 @@ class ImageCopy:
                         yield await asyncio.to_thread(buffer.read)
             position = span.stop
 
-    async def _slices(self, blob: BlobDescriptor, span: ByteRange) -> AsyncGenerator[Slice, None]:
+    async def _slices(self, blob: BlobDescriptor, span: ByteRange) -> AsyncGenerator[Slice]:
         access = self._peer_images.access
         location = BlobInRegistry(
             self._image.registry, self._image.repository, blob.digest, peers_only=True, requester=Requester.NODE

@@ -65,7 +65,7 @@ class ContainerdRequest:
             default returns `UPSTREAM`, because a request first waits for the node to look up the content.
     """
 
-    pulls: Sequence["OpenPull"]
+    pulls: Sequence[OpenPull]
     resolves: bool
     waits_for: Callable[[], WaitCause | None] = lambda: UPSTREAM
 

@@ -42,7 +42,7 @@ class Bytes(NamedTuple):
         new = self._replace(present=0)
         return self._fields[new.index(max(new))]
 
-    def plus(self, other: "Bytes") -> "Bytes":
+    def plus(self, other: Bytes) -> Bytes:
         """Return the sum of both counts, source by source."""
         return Bytes(*map(sum, zip(self, other, strict=True)))
 

@@ -72,7 +72,7 @@ class Readable(Protocol):
     def activity(self) -> object:
         """Return a value that keeps changing unless the download has stalled. Timeouts compare successive values."""
 
-    def slices(self, wanted: ByteRange | None) -> AsyncGenerator[Slice, None]:
+    def slices(self, wanted: ByteRange | None) -> AsyncGenerator[Slice]:
         """Yield the bytes of `wanted` in order. None means all bytes, as for a file of unknown size."""
 
 

@@ -115,7 +115,7 @@ class Documents:
             log.warning("document %s is served but not cached: %s", digest, error)
             return store_aside(self.cache, meta, data)
 
-    async def iter_bytes(self, entry: Entry, start: int) -> AsyncGenerator[bytes, None]:
+    async def iter_bytes(self, entry: Entry, start: int) -> AsyncGenerator[bytes]:
         """Yield the bytes of a document from `start` on, in small buffers, because clients may read slowly.
 
         Raises PeerdError or OSError.

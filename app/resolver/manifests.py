@@ -253,7 +253,7 @@ class Manifests:
                 if entry is None or (found := self._read(location, digest, entry)) is None:
                     return False
                 walk.read(found.data, found.media_type)
-        except (NotAnImage, BadRequest):
+        except NotAnImage, BadRequest:
             return False
         needed = (digest for digest, blob in walk.blobs.items() if not blob.urls)
         return all(await asyncio.gather(*(self._has_blob(digest, tag.registry, others) for digest in needed)))

@@ -13,6 +13,7 @@ import time
 from collections.abc import Awaitable, Callable, Hashable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from itertools import product
+from typing import Any
 from weakref import WeakValueDictionary
 
 from cachetools import TTLCache
@@ -123,7 +124,7 @@ class Resolver:
         self._trusts_nodes = trusts_nodes
         self.clock = clock
         self._recent = ResolutionCache()
-        self._asking_nodes: SingleFlight[Hashable, Resolution | None] = SingleFlight()
+        self._asking_nodes: SingleFlight[tuple[Any, ...], Resolution | None] = SingleFlight()
         self._asking_upstream: SingleFlight[Hashable, Resolution] = SingleFlight()
         self._latest: WeakValueDictionary[Hashable, _Latest] = WeakValueDictionary()
         self._kept: dict[Name, Resolution] = {}

@@ -132,7 +132,7 @@ class _StreamedResponse(Response):
             try:
                 while scope["method"] != "HEAD" and (data := await anext(self._pieces, None)) is not None:
                     await send({"type": "http.response.body", "body": data, "more_body": True})
-            except (ClientLeft, BodyBrokenOff):
+            except ClientLeft, BodyBrokenOff:
                 raise
             except (PeerdError, OSError) as error:
                 log.warning("the response to %s is broken off: %s", shown_path(scope["raw_path"]), error)

@@ -127,7 +127,7 @@ def _chain(files: TlsFiles, flags: int) -> list[Certificate]:
     server.verify_flags |= flags
     client_end, server_end = _shake_hands(client, server)
     server_end.do_handshake()
-    # This method is public from Python 3.13 on, but then returns only DER, which `ssl` cannot parse.
+    # The public method returns only DER, which `ssl` cannot parse.
     chain = client_end._sslobj.get_verified_chain()  # type: ignore[attr-defined]  # noqa: SLF001
     return [Certificate.of(one.get_info()) for one in chain]
 

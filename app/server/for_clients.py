@@ -126,7 +126,8 @@ class _ClientConnection(HttpToolsProtocol):
 
     def __init__(self, listener: Listener, tls: Callable[[], ssl.SSLContext] | None, **arguments: Any) -> None:
         self._state: dict[str, Any] = {"connection": self}  # Each request gets a copy in its scope.
-        super().__init__(**arguments | {"app_state": self._state})
+        arguments["app_state"] = self._state
+        super().__init__(**arguments)
         self._listener = listener
         self._tls_context = tls
         self._clock = asyncio.get_running_loop()
@@ -190,11 +191,11 @@ class _ClientConnection(HttpToolsProtocol):
         may_read = bool(self._unparsed) or self._exchange is None or self._exchange.is_last
         return may_read and self._unanswered > 0 and not self._is_in_request
 
-    def data_received(self, data: bytes) -> None:
+    def data_received(self, data: bytes | memoryview) -> None:
         if not self._is_refused:
             self._parse(self._tls.decrypt(data) if self._tls else data)
 
-    def _parse(self, data: bytes) -> None:
+    def _parse(self, data: bytes | memoryview) -> None:
         """Pass as much of the received bytes to uvicorn as it may have now, and keep the rest."""
         self._unparsed += data
         try:
@@ -401,8 +402,5 @@ def _acceptable(head: bytes) -> bytes:
 
 
 def _has_valid_host(scope: Message) -> bool:
-    """Return whether the request has one valid `Host` header, or has none and needs none (RFC 9112, section 3.2)."""
-    hosts = [value for name, value in scope["headers"] if name == b"host"]
-    if not hosts:
-        return scope["http_version"] in ("0.9", "1.0")
-    return len(hosts) == 1 and _HOST.fullmatch(hosts[0]) is not None
+    """Return whether a `Host` header has a valid value. uvicorn checks their number (RFC 9112, section 3.2)."""
+    return all(_HOST.fullmatch(value) for name, value in scope["headers"] if name == b"host")

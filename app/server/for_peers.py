@@ -15,7 +15,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field
-from typing import Any, TypeVar
+from typing import Any
 from urllib.parse import unquote
 
 import httptools
@@ -30,7 +30,6 @@ from app.server.rejections import Rejections, names_in, reason_of
 
 log = logging.getLogger(__name__)
 
-T = TypeVar("T")
 
 HANDSHAKE_SECONDS = 30.0
 """The timeout of a TLS handshake. A peer usually needs some milliseconds, but nodes that are starved of CPU time need
@@ -93,7 +92,7 @@ class _PeerServer:
     shaking: ThreadPoolExecutor
     stopped: asyncio.Event = field(default_factory=asyncio.Event)
     rejections: Rejections = field(default_factory=Rejections)
-    handshakes: dict["_PeerConnection", None] = field(default_factory=dict)
+    handshakes: dict[_PeerConnection, None] = field(default_factory=dict)
 
     async def accept(self, bound: socket.socket) -> None:
         loop = asyncio.get_running_loop()
@@ -106,7 +105,7 @@ class _PeerServer:
             try:
                 for _ in range(ACCEPTED_AT_ONCE):
                     _PeerConnection(self, bound.accept()[0])
-            except (BlockingIOError, ConnectionError, ssl.SSLError):
+            except BlockingIOError, ConnectionError, ssl.SSLError:
                 pass  # The client has disconnected, or the next peerd process has accepted the connection.
             except OSError as error:  # Too many open files. The event loop would call this continuously.
                 self.rejections.add(str(error))
@@ -364,7 +363,7 @@ class _PeerConnection:
                 sent = await self._when_possible(lambda: self._wire.send(rest[:TAKE_BYTES]), writes=True)  # noqa: B023
             rest = rest[sent:]
 
-    async def _in_thread(self, threads: ThreadPoolExecutor, call: Callable[..., T], *arguments: object) -> T:
+    async def _in_thread[T](self, threads: ThreadPoolExecutor, call: Callable[..., T], *arguments: object) -> T:
         """Run a call that uses the socket in a thread. After an error or a cancellation, shut the socket down."""
         # `submit` may fail after it has queued the call. This placeholder then never completes, so the socket is closed
         # only when its last reference goes. If it were closed sooner, its descriptor could belong to a cached file by
@@ -379,7 +378,7 @@ class _PeerConnection:
         self._job = None
         return result
 
-    async def _when_possible(self, call: Callable[[], T], *, writes: bool = False) -> T:
+    async def _when_possible[T](self, call: Callable[[], T], *, writes: bool = False) -> T:
         """Return the result of a non-blocking socket call. While it would block, wait for the socket and repeat it."""
         while True:
             try:

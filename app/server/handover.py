@@ -21,7 +21,6 @@ import socket
 from collections.abc import Callable, Collection, Iterator
 from pathlib import Path
 
-from app import linux
 from app.settings import Address
 
 log = logging.getLogger(__name__)
@@ -183,7 +182,7 @@ async def _inherited(folder: Path, ended: asyncio.Event) -> Inherited | None:
 @contextlib.contextmanager
 def _reachable(folder: Path) -> Iterator[str]:
     """Yield a short path to the Unix socket in `folder`, because the kernel accepts at most 107 bytes (unix(7))."""
-    number = os.open(folder, linux.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)
+    number = os.open(folder, os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
         yield f"/proc/self/fd/{number}/handover"
     finally:

@@ -32,7 +32,7 @@ class TlsTransport:
         """Return a property of the connection. `sslcontext` tells uvicorn that the scheme is `https`."""
         return self._tls.context if name == "sslcontext" else self._transport.get_extra_info(name, default)
 
-    def decrypt(self, data: bytes) -> bytes:
+    def decrypt(self, data: bytes | memoryview) -> bytes:
         """Return the plain bytes that the received `data` completes, and respond to the client's handshake.
 
         If the client violates TLS or rejects the certificate, the connection is closed, and the result is empty.
@@ -67,6 +67,6 @@ class TlsTransport:
         return self._outgoing.read()
 
 
-def _pieces(data: bytes) -> Iterator[memoryview]:
+def _pieces(data: bytes | memoryview) -> Iterator[memoryview]:
     view = memoryview(data)
     return (view[start : start + _PIECE_BYTES] for start in range(0, len(view), _PIECE_BYTES))

@@ -111,7 +111,7 @@ def load_tls_key(config: str | None, environ: Mapping[str, str]) -> bytes | None
     try:
         given = _given({"config": config}, environ).get("tls_key")
         return None if given is None else Path(str(given.value)).read_bytes()
-    except (OSError, SettingsError):
+    except OSError, SettingsError:
         return None
 
 

@@ -201,7 +201,7 @@ class Address:
         return self.host in {"0.0.0.0", "::"}
 
     @property
-    def mirror_listener(self) -> "Address":
+    def mirror_listener(self) -> Address:
         """The address at which containerd reaches, with TLS, the node that has this `--http-addr`.
 
         The thousands of the port move into the host, so 127.0.0.1:30002 gives 127.30.0.1:61002. Nodes on one machine

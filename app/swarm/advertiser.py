@@ -15,7 +15,7 @@ class Advertiser:
         self.gossip: Gossip | None = None
         self.stores: list[set[int]] = []
 
-    def store_keys(self) -> "StoreKeys":
+    def store_keys(self) -> StoreKeys:
         """Register a new store, and return the object through which it adds and removes its keys."""
         self.stores.append(set())
         return StoreKeys(self, self.stores[-1])

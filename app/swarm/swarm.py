@@ -110,7 +110,7 @@ class Swarm:
                 yield RangeCandidate(attempt, lease)
         yield from self._ask_again(chunk, view)
 
-    def _selector(self, view: "_ClusterView", chunk: int, demand: Demand) -> PeerSelector:
+    def _selector(self, view: _ClusterView, chunk: int, demand: Demand) -> PeerSelector:
         content = view.content
         # A lazily started program waits for its reads one after another, so each further owner would delay every read.
         is_lazy = (
@@ -130,7 +130,7 @@ class Swarm:
             rest=self._peers.delays.rest,
         )
 
-    def _peer_candidates(self, view: "_ClusterView", selector: PeerSelector, demand: Demand) -> Iterator[Candidate]:
+    def _peer_candidates(self, view: _ClusterView, selector: PeerSelector, demand: Demand) -> Iterator[Candidate]:
         """Yield the peers that the selector chooses, until the selector chooses upstream.
 
         During a failover (a switch from slow peers to upstream), a request to upstream is yielded before the peer.
@@ -183,7 +183,7 @@ class Swarm:
         """
         return (self._peers.ranking.link_share() or FIRST_SHARE) if self.others(content) else 1.0
 
-    async def _lease(self, view: "_ClusterView", chunks: range, selector: PeerSelector) -> int:
+    async def _lease(self, view: _ClusterView, chunks: range, selector: PeerSelector) -> int:
         """Ask for the leases of `chunks`, so that one range request to upstream can include these chunks.
 
         Returns the chunk index (exclusive) at which the range request must stop. If this node did not take the leases,
@@ -207,7 +207,7 @@ class Swarm:
                     return stop
         return max(stop, chunks.stop)
 
-    async def _lease_shard(self, view: "_ClusterView", chunks: range, without: frozenset[str]) -> int:
+    async def _lease_shard(self, view: _ClusterView, chunks: range, without: frozenset[str]) -> int:
         size = self._chunk_size
         live_members = self.live_members()
         stop = chunks.stop
@@ -240,7 +240,7 @@ class Swarm:
         live_members = self.live_members()
         return live_members is not before and not set(live_members.members.members) <= set(before.members.members)
 
-    def _ask_again(self, chunk: int, view: "_ClusterView") -> Iterator[Candidate]:
+    def _ask_again(self, chunk: int, view: _ClusterView) -> Iterator[Candidate]:
         """Yield the peers that may have the chunk once more, after both the peers and upstream have failed.
 
         The peers may just have been slow or busy. Keepers (nodes that keep the blob permanently) come first, because
@@ -264,7 +264,7 @@ class Swarm:
         return self._rng.sample(sorted(names), min(len(names), most))
 
     def _candidate(
-        self, step: Ask, view: "_ClusterView", selector: PeerSelector, demand: Demand
+        self, step: Ask, view: _ClusterView, selector: PeerSelector, demand: Demand
     ) -> MemberCandidate | None:
         if (member := self._peers.gossip.member(step.member)) is None:
             return None

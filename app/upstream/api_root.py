@@ -26,7 +26,7 @@ class ApiLikelihood(IntEnum):
     FOUND = 3
 
     @classmethod
-    def of(cls, answer: UpstreamResponse) -> "ApiLikelihood":
+    def of(cls, answer: UpstreamResponse) -> ApiLikelihood:
         """Rate a response. An HTML page does not count as FOUND, because many servers send a page for any path."""
         if answer.status in (401, 403):
             return cls.NEEDS_LOGIN

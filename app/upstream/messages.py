@@ -31,7 +31,7 @@ class Hop:
     url: UpstreamUrl
     authorization: str | None = field(default=None, repr=False)
 
-    def redirected(self, url: UpstreamUrl) -> "Hop":
+    def redirected(self, url: UpstreamUrl) -> Hop:
         """Return the hop for a redirect to `url`, with the credential only if scheme, host and port are unchanged.
 
         Another port is another server, and `http` would send the credential in plain text (RFC 9110, section 15.4;

@@ -481,7 +481,7 @@ class Registries:
         has_login = provided.are_current or bool(url.headers) or await self._tokens.has_entry(scope)
         try:
             hop, response = await self._ask_in_turn(location, scope, send, budget)
-        except (UpstreamBlocked, LoginWanted):
+        except UpstreamBlocked, LoginWanted:
             raise
         except UpstreamDenied as denial:
             # A registry may deny lists to all clients.

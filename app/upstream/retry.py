@@ -38,7 +38,6 @@ import time
 from collections.abc import Awaitable, Callable, Hashable, Iterator
 from contextlib import AsyncExitStack, suppress
 from dataclasses import dataclass, field
-from typing import TypeVar
 
 from cachetools import LRUCache, TTLCache
 
@@ -64,8 +63,6 @@ from app.upstream.messages import Hop, Send, UpstreamResponse
 
 log = logging.getLogger(__name__)
 
-
-Found = TypeVar("Found")
 
 _QUOTAS_MAX = 1000
 # The pause after a 429 without `Retry-After`. It doubles each time, minus a random part of up to a half, so that many
@@ -148,7 +145,7 @@ class CircuitBreakers:
         if before is None or str(before.error) != str(error):
             log.warning("%s", error)
 
-    async def unless_failed(
+    async def unless_failed[Found](
         self, key: Hashable, kind: type[PeerdError], ask: Callable[[], Awaitable[Found]], *, asks_anew: bool = False
     ) -> Found:
         """Return the result of `ask`, unless a call with the same `key` has just failed.
@@ -211,7 +208,7 @@ class RetryPolicy:
     def __post_init__(self) -> None:
         self.breakers = CircuitBreakers(self.clock, self.rng)
 
-    def begin(self, *, quick_retries: int = 2) -> "RetryBudget":
+    def begin(self, *, quick_retries: int = 2) -> RetryBudget:
         """Return the retry budget for a new operation.
 
         `quick_retries` is how often to retry after an immediate failure, such as a refused or reset connection or a
@@ -219,7 +216,7 @@ class RetryPolicy:
         """
         return RetryBudget(self, self.clock() + self.deadline_seconds, quick_retries)
 
-    def once(self) -> "RetryBudget":
+    def once(self) -> RetryBudget:
         """Return the budget for an operation that neither retries nor waits, because another host can be asked."""
         return RetryBudget(self, -math.inf, 0)
 
@@ -413,7 +410,7 @@ class _UpstreamAttempt:
         except UpstreamDenied:
             self.is_last = True
             raise
-        except (ContentUnknown, SourceLied):
+        except ContentUnknown, SourceLied:
             self.is_lasting = True
             raise
         except (UpstreamUnavailable, SourceUnavailable) as error:

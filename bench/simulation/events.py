@@ -4,9 +4,7 @@ import asyncio
 from collections.abc import Callable
 from heapq import heappop, heappush
 from itertools import count
-from typing import Any, TypeVarTuple
-
-Ts = TypeVarTuple("Ts")
+from typing import Any
 
 
 class Events:
@@ -55,10 +53,10 @@ class _Loop(asyncio.BaseEventLoop):
     def time(self) -> float:
         return self._events.now
 
-    def call_soon(self, callback: Callable[[*Ts], object], *args: *Ts, context: Any = None) -> asyncio.Handle:
+    def call_soon[*Ts](self, callback: Callable[[*Ts], object], *args: *Ts, context: Any = None) -> asyncio.Handle:
         return self.call_at(self._events.now, callback, *args, context=context)
 
-    def call_at(
+    def call_at[*Ts](
         self, when: float, callback: Callable[[*Ts], object], *args: *Ts, context: Any = None
     ) -> asyncio.TimerHandle:
         handle = asyncio.TimerHandle(when, callback, args, self, context)

@@ -40,7 +40,7 @@ class Flight:
     readers: list[Callable[[], None]] = field(default_factory=list)
     selector: PeerSelector | None = None
     waiters: list[Callable[[bool], None]] = field(default_factory=list)
-    request: "Request | None" = None
+    request: Request | None = None
     is_probe: bool = False
     is_at_upstream: bool = False
     from_upstream: Transfer | None = None
@@ -62,8 +62,8 @@ class Flight:
 class Request:
     """A request for a chunk from one node to another."""
 
-    asker: "Node"
-    server: "Node"
+    asker: Node
+    server: Node
     flight: Flight
     role: PeerRole
     sent_at: float

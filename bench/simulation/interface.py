@@ -17,7 +17,7 @@ class ClusterInterface(Protocol):
     events: Events
     upstream: Upstream
 
-    def node(self, name: str) -> "Node":
+    def node(self, name: str) -> Node:
         """Return the current incarnation of a node."""
 
     def member(self, name: str) -> Member:
@@ -29,7 +29,7 @@ class ClusterInterface(Protocol):
     def holders(self, key: str) -> Iterable[str]:
         """Return the nodes that advertise a key, as far as gossip has announced them."""
 
-    def advertise(self, node: "Node", key: str) -> None:
+    def advertise(self, node: Node, key: str) -> None:
         """Announce a key to the other nodes, which takes a while."""
 
     def asked(self) -> None:
@@ -44,5 +44,5 @@ class ClusterInterface(Protocol):
     def landed(self, content: str, chunk: int) -> None:
         """Record that a node has a complete chunk."""
 
-    def pulled(self, node: "Node", content: SimulatedContent) -> None:
+    def pulled(self, node: Node, content: SimulatedContent) -> None:
         """Record that a client has finished a download."""

@@ -9,7 +9,7 @@ import json
 import math
 from collections.abc import Callable
 from functools import cached_property
-from typing import TYPE_CHECKING, TypeVar, cast
+from typing import TYPE_CHECKING, cast
 
 from cachetools import TTLCache
 
@@ -29,7 +29,6 @@ from peerd_gossip import Member
 if TYPE_CHECKING:
     from bench.simulation.node import Node
 
-T = TypeVar("T")
 
 _DIGEST, _DOCUMENT = Digest.of(b"{}"), b"type\n{}"
 _TAG, _MANIFEST = (
@@ -42,7 +41,7 @@ _RESOLUTION = Resolution(2, _DIGEST).to_json().encode()
 class Names:
     """One node's requests and responses. Each task starts at its first use, and keeps its result."""
 
-    def __init__(self, node: "Node", cluster: ClusterInterface, delays: Delays) -> None:
+    def __init__(self, node: Node, cluster: ClusterInterface, delays: Delays) -> None:
         self.delays = delays
         self._node = node
         self._cluster = cluster
@@ -78,7 +77,7 @@ class Names:
             await asyncio.sleep(2 * LATENCY_SECONDS)
         return _DOCUMENT
 
-    async def call(self, member: Member, path: str, read: Callable[[bytes], T], body: bytes, **_options: bool) -> T:
+    async def call[T](self, member: Member, path: str, read: Callable[[bytes], T], body: bytes, **_options: bool) -> T:
         """As `PeerClient.call`."""
         server = self._cluster.node(member.name)
         hops = json.loads(body)["hops"]

@@ -309,7 +309,7 @@ class Node:
                 return stop
         return start
 
-    def _grants(self, name: str, chunk: int, asker: "Node") -> bool:
+    def _grants(self, name: str, chunk: int, asker: Node) -> bool:
         if asker is self:
             return self.listener.lease_holder(name, chunk) is None
         holding = self.holdings.get(name)
@@ -417,7 +417,7 @@ class Node:
             self.send(owner, partial(self._ask_for_failover, owner, content, failover))
         return False
 
-    def _ask_for_failover(self, owner: "Node", content: SimulatedContent, failover: Failover) -> None:
+    def _ask_for_failover(self, owner: Node, content: SimulatedContent, failover: Failover) -> None:
         if not owner.alive:
             return
         lease = self._failovers.lease(content.name)
@@ -451,13 +451,13 @@ class Node:
             else:
                 self.send(request.server, partial(request.server._serve, request))
 
-    def connect_in_vain(self, server: "Node") -> float:
+    def connect_in_vain(self, server: Node) -> float:
         """Return how long this node waits for a machine without power."""
         seconds = self._delays.connect_seconds(server.member.name)
         self._events.after(seconds, self._delays.connected, server.member.name, seconds)
         return seconds
 
-    def send(self, server: "Node", serve: Callable[[], None]) -> None:
+    def send(self, server: Node, serve: Callable[[], None]) -> None:
         """Call `serve` when a request has reached the other node, and both have spent its CPU time."""
         server.requests += 1
         if server in self.contacts:
@@ -468,7 +468,7 @@ class Node:
             travel = partial(self._events.after, 5 * LATENCY_SECONDS, server._process.after_first_request, serve)
             self._process.after_request(self._process.after_handshake, travel)
 
-    def _begin(self, flight: Flight, server: "Node", role: PeerRole, without: frozenset[str] = frozenset()) -> Request:
+    def _begin(self, flight: Flight, server: Node, role: PeerRole, without: frozenset[str] = frozenset()) -> Request:
         response_seconds = self.ranking.response_seconds(server.member)
         if flight.selector is not None:
             response_seconds = min(response_seconds, flight.selector.deadline.seconds_for(server.member.name))

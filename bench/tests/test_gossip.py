@@ -3,8 +3,6 @@
 A failure shows the command that repeats the run.
 """
 
-from __future__ import annotations
-
 import pytest
 
 from bench.gossip_simulation import SCENARIOS, Cluster

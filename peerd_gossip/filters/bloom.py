@@ -10,8 +10,6 @@ number. Seven is optimal for a false-positive rate of 1 %, and costs at most 20 
 %.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterable
 from dataclasses import dataclass, field

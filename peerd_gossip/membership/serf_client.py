@@ -7,8 +7,6 @@ The packages on PyPI do not fit: serf-python is for Python 2, serfclient has no 
 current anyio.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import asynccontextmanager

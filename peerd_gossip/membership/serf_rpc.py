@@ -9,14 +9,12 @@ therefore both arrive as bytes, and each field decodes its own value. The agent 
 messages are limited in size and validated. An invalid message raises SerfError.
 """
 
-from __future__ import annotations
-
 import ipaddress
 import math
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, replace
 from functools import cache
-from typing import Annotated, Any, TypeVar, cast
+from typing import Annotated, Any, cast
 
 import msgpack  # type: ignore[import-untyped, unused-ignore]
 from pydantic import BeforeValidator, Field, FiniteFloat, StrictInt, TypeAdapter, ValidationError, with_config
@@ -34,7 +32,6 @@ _WITH_BODY = frozenset({"members-filtered", "join", "get-coordinate", "stats"})
 """Commands whose response has a body that is needed. Other commands have no body, or one that is ignored."""
 
 Body = Mapping[str, object]
-_T = TypeVar("_T")
 
 
 def _text(value: object) -> object:
@@ -231,10 +228,10 @@ def statistics_in(body: Body) -> dict[str, dict[str, str]]:
 _adapter: Callable[[Any], TypeAdapter[Any]] = cache(TypeAdapter)
 
 
-def _valid(kind: type[_T], value: object) -> _T:
+def _valid[T](kind: type[T], value: object) -> T:
     """Return `value` validated as `kind`. Raises SerfError if the value is invalid."""
     try:
-        return cast("_T", _adapter(kind).validate_python(value))
+        return cast("T", _adapter(kind).validate_python(value))
     except ValidationError as error:
         fault = error.errors()[0]
         raise SerfError(f"the agent sent an invalid value at {list(fault['loc'])}: {fault['msg']}") from error

@@ -12,7 +12,7 @@ from collections import Counter, deque
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
-from typing import Protocol, TypeAlias
+from typing import Protocol
 
 import grpc
 import grpc.aio
@@ -53,7 +53,7 @@ STOP_S = 0.5
 SWEEP_S = 30.0
 REFUSALS_MAX = 100  # on one stream, before it is closed
 
-_Stream: TypeAlias = grpc.aio.ServicerContext | grpc.aio.StreamStreamCall
+type _Stream = grpc.aio.ServicerContext | grpc.aio.StreamStreamCall
 _STREAM_ERRORS = (grpc.RpcError, grpc.aio.BaseError, asyncio.InvalidStateError)
 
 _OPTIONS = [

@@ -132,7 +132,7 @@ class _Upstream:
     """The part of `UpstreamSource` that access checks use."""
 
     registry: Registry
-    node: "GatedNode"
+    node: GatedNode
 
     def is_trusted(self, registry: str) -> bool:
         return registry == HOST
@@ -224,8 +224,8 @@ class Listed(Kept):
 class _Network(Peers):
     """Lets a node call all other nodes that run."""
 
-    cluster: "Authorizers"
-    me: "GatedNode"
+    cluster: Authorizers
+    me: GatedNode
 
     async def first_report(self, question: Question) -> Report:
         return await self.reports(question)
@@ -250,20 +250,20 @@ class _Network(Peers):
     async def gets_page(self, name: str, scope: Name) -> bool | None:
         return await next(one for one in self._others() if one.name == name).kept.gets_page(scope)
 
-    def _others(self) -> list["GatedNode"]:
+    def _others(self) -> list[GatedNode]:
         return [one for one in self.cluster.nodes if one is not self.me]
 
-    def _knowing(self, scope: Name, subject: str) -> list["GatedNode"]:
+    def _knowing(self, scope: Name, subject: str) -> list[GatedNode]:
         return [one for one in self._others() if one.advertised.issuperset(keys_of(scope, subject))]
 
-    def _reports(self, nodes: Iterable["GatedNode"], question: Question) -> Report:
+    def _reports(self, nodes: Iterable[GatedNode], question: Question) -> Report:
         return reduce(operator.or_, (one.facts.local.report(question, is_for_peer=True) for one in nodes), Report())
 
 
 class GatedNode:
     """One node. `credential` is its own."""
 
-    def __init__(self, cluster: "Authorizers", name: str, policy: AccessPolicy, credential: Identity | None) -> None:
+    def __init__(self, cluster: Authorizers, name: str, policy: AccessPolicy, credential: Identity | None) -> None:
         self.name = name
         self.cache = unopened_cache(cluster.folder / name)
         self.credential = credential

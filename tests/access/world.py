@@ -51,7 +51,7 @@ class Image:
     layer: bytes
 
     @classmethod
-    def of(cls, name: str) -> "Image":
+    def of(cls, name: str) -> Image:
         layer = made.content(name, 20_000)
         return cls(document(config=descriptor(CONFIG, layer), layers=[descriptor(LAYER, layer)]), layer)
 

@@ -80,6 +80,6 @@ def ordered_without_certificate(node: Node, target: str) -> bytes:
             connection.sendall(head.encode() + body)
             while piece := connection.recv(4096):
                 received += piece
-    except (ssl.SSLError, ConnectionError):
+    except ssl.SSLError, ConnectionError:
         pass
     return received

@@ -82,8 +82,8 @@ async def test_the_time_for_the_head_includes_that_for_finding_the_content() -> 
     assert clock() - began == pytest.approx(5)
 
 
-def late_bytes(arrived: asyncio.Event) -> Callable[..., AsyncGenerator[Slice, None]]:
-    async def slices(_wanted: object = None) -> AsyncGenerator[Slice, None]:
+def late_bytes(arrived: asyncio.Event) -> Callable[..., AsyncGenerator[Slice]]:
+    async def slices(_wanted: object = None) -> AsyncGenerator[Slice]:
         await arrived.wait()
         file = MemoryFile("test")
         file.write(b"late", 0)

@@ -79,7 +79,7 @@ def damage(path: Path, rng: random.Random) -> str:
 
 
 class CacheMachine(RuleBasedStateMachine):
-    pins: "Bundle[tuple[Entry, int, AsyncExitStack]]" = Bundle("pins")
+    pins: Bundle[tuple[Entry, int, AsyncExitStack]] = Bundle("pins")
 
     def __init__(self) -> None:
         super().__init__()

@@ -95,7 +95,7 @@ class Layer:
     def begin(self) -> None:
         self.core.cache.transit.begin(self.entry, OpenFile(os.open(self.path, os.O_RDONLY)))
 
-    def another(self, name: str) -> "Layer":
+    def another(self, name: str) -> Layer:
         """A layer of the same size in the same cache."""
         content, entry = self.core.content(DATA, digest=Digest.of(name.encode()))
         return Layer(

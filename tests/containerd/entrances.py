@@ -118,7 +118,7 @@ async def _relay(port: int, delay_seconds: float, reader: asyncio.StreamReader, 
         responses, requests = await asyncio.open_connection(ADDRESS, port, family=socket.AF_INET)
         ends.append(requests)
         await asyncio.gather(copy(reader, requests), copy(responses, writer))
-    except (OSError, asyncio.CancelledError):
+    except OSError, asyncio.CancelledError:
         pass
     finally:
         for end in ends:

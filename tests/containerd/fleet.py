@@ -56,7 +56,7 @@ class HostedNode(Node):
     machine: Host
 
     @classmethod
-    def start(cls, name: str, host: Host, command: Sequence[str | Path], log: Path, port: int = 5000) -> "HostedNode":
+    def start(cls, name: str, host: Host, command: Sequence[str | Path], log: Path, port: int = 5000) -> HostedNode:
         """Run `command` on `host`, without waiting until the node is ready at `port`."""
         ready = partial(host.inside, partial(is_ready, "127.0.0.1", port))
         program = Program(f"peerd {name}", host.command(*command), log, ready=ready)
@@ -112,7 +112,7 @@ class Machine:
         self.containerd.ctr("content", "fetch", *self._source(name, mirrored=mirrored))
 
     @contextmanager
-    def pulling(self, name: str, *options: str) -> Iterator["Pull"]:
+    def pulling(self, name: str, *options: str) -> Iterator[Pull]:
         """Start the same pull, and wait for it at the end of this block."""
         pull = Pull(self.containerd.begin("images", "pull", *options, *self._source(name, mirrored=True)), self.node)
         try:

@@ -13,12 +13,9 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
-from typing import TypeVar
 
 from tests.support.commands import output_of
 from tests.support.needs import installed, need_root
-
-Result = TypeVar("Result")
 
 _NAMESPACES = Path("/run/netns")
 _PREFIX = "peerd-test"
@@ -51,7 +48,7 @@ class Host:
             command = ("unshare", "--mount", "sh", "-c", script, self.etc_hosts, *command)
         return ["nsenter", f"--net={self.namespace_file}", "--", *command]
 
-    def inside(self, function: Callable[[], Result]) -> Result:
+    def inside[Result](self, function: Callable[[], Result]) -> Result:
         """Call `function` on this host, and return its result. Sockets that it creates remain on this host."""
 
         return _inside(self.namespace, function)
@@ -142,7 +139,7 @@ def network() -> Iterator[Network]:
         yield Network(stack)
 
 
-def _inside(name: str, function: Callable[[], Result]) -> Result:
+def _inside[Result](name: str, function: Callable[[], Result]) -> Result:
     def enter() -> None:
         with (_NAMESPACES / name).open() as namespace:
             if _libc.setns(namespace.fileno(), _CLONE_NEWNET) != 0:

@@ -40,7 +40,7 @@ class Programs:
 
     @classmethod
     @cache
-    def find(cls, path: str) -> "Programs":
+    def find(cls, path: str) -> Programs:
         containerd = shutil.which("containerd", path=path) or installed("containerd", "containerd")
         installed("runc", "runc")
         version = subprocess.run([containerd, "--version"], capture_output=True, text=True, check=True, timeout=30)

@@ -238,7 +238,7 @@ def no_file_left_open() -> Iterator[None]:
 class Behaviour:
     """How one offer behaves: `then` sends bytes or fails. Most faults occur after `right` correct bytes."""
 
-    then: Callable[["Behaviour", bytes, ByteRange, Sink], None]
+    then: Callable[[Behaviour, bytes, ByteRange, Sink], None]
     right: int = 1 << 30
     name: str = ""
 
@@ -254,7 +254,7 @@ def good(behaviour: Behaviour, data: bytes, span: ByteRange, sink: Sink) -> None
 
 @dataclass
 class FakeCandidate:
-    source: "FakeSource"
+    source: FakeSource
     behaviour: Behaviour
     content: Content
     chunk: int
@@ -321,7 +321,7 @@ def dies(behaviour: Behaviour, data: bytes, span: ByteRange, sink: Sink) -> None
     raise SourceUnavailable("connection reset at the very end")
 
 
-async def in_pieces(data: bytes, size: int) -> AsyncGenerator[bytes, None]:
+async def in_pieces(data: bytes, size: int) -> AsyncGenerator[bytes]:
     """A body as it arrives."""
     for start in range(0, len(data), size):
         yield data[start : start + size]

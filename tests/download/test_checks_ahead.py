@@ -31,7 +31,7 @@ async def checked(core: RunningCore, entry: Entry) -> list[int]:
     return [index for index in range(CHUNKS) if core.cache.is_fresh(entry, index)]
 
 
-async def rest_of(slices: AsyncGenerator[Slice, None]) -> bytes:
+async def rest_of(slices: AsyncGenerator[Slice]) -> bytes:
     return b"".join([part.read() async for part in slices])
 
 

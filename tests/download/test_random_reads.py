@@ -218,7 +218,7 @@ class Trace:
     largest: int = 0
     ended: asyncio.Event = field(default_factory=asyncio.Event)
 
-    async def find(self, _content: Content) -> "Trace":
+    async def find(self, _content: Content) -> Trace:
         return self
 
     async def fetch(self, fragments: Sequence[int]) -> list[memoryview]:

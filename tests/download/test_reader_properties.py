@@ -140,7 +140,7 @@ async def run_client(core: RunningCore, content: Content, entry, client: Client,
         try:
             for _ in range(client.leaves_after):
                 await anext(slices)
-        except (StopAsyncIteration, PeerdError):
+        except StopAsyncIteration, PeerdError:
             pass
         finally:
             await slices.aclose()

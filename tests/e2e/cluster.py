@@ -6,7 +6,6 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
-from typing import TypeVar
 
 from app import __version__
 from tests.containerd.network import Host, Network
@@ -17,8 +16,6 @@ from tests.helm.chart import Document
 from tests.support.commands import completed, output_of
 from tests.support.releases import ROOT
 from tests.support.waiting import wait_until
-
-T = TypeVar("T")
 
 STEP_SECONDS = 240
 """How long the tests wait for one step. It costs time only if a test fails, so it is enough for a busy machine."""
@@ -78,7 +75,7 @@ class Cluster:
     def create(self, *documents: Document) -> None:
         self.shell("kubectl create --filename -", given="\n".join(map(json.dumps, documents)))
 
-    def wait_until(self, look: Callable[[], T], what: str, *, holds: Callable[[T], object] = bool) -> T:
+    def wait_until[T](self, look: Callable[[], T], what: str, *, holds: Callable[[T], object] = bool) -> T:
         """`waiting.wait_until` for looks that run a program."""
         __tracebackhide__ = True
         return wait_until(look, what, holds=holds, seconds=STEP_SECONDS, pause=1)

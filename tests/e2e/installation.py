@@ -103,5 +103,5 @@ class Installation:
     def _members(self, node: Node) -> set[str]:
         try:
             return {one["name"] for one in self.ask(node, "members")["members"] if one["state"] == "alive"}
-        except (OSError, EOFError):
+        except OSError, EOFError:
             return set()

@@ -1,7 +1,5 @@
 """A search in a single filter, with which the tests compare the index."""
 
-from __future__ import annotations
-
 from peerd_gossip.filters.bloom import Bloom
 from peerd_gossip.formats import probes
 

@@ -48,7 +48,7 @@ def received(node: Node, target: str, tls: ssl.SSLContext | None) -> bytes:
             connection.sendall(request)
             while piece := connection.recv(65536):
                 got += piece
-    except (ssl.SSLError, ConnectionError):
+    except ssl.SSLError, ConnectionError:
         pass
     return got
 

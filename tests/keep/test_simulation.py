@@ -44,7 +44,7 @@ class Node:
     excess_bytes = losses = scope_revision = 0
     versions: KeeperVersions
 
-    def __init__(self, cluster: "Cluster", me: str, disk: set[str]) -> None:
+    def __init__(self, cluster: Cluster, me: str, disk: set[str]) -> None:
         self.me, self.disk, self.cluster = me, disk, cluster
         self.said: dict[str, frozenset[str]] = defaultdict(frozenset)
         self._changes = 0

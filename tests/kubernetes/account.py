@@ -20,7 +20,7 @@ class Account:
     environ: dict[str, str]
 
     @classmethod
-    def at(cls, folder: Path, address: tuple[str, int], *, token: str, ca: bytes, namespace: str) -> "Account":
+    def at(cls, folder: Path, address: tuple[str, int], *, token: str, ca: bytes, namespace: str) -> Account:
         """Write the files of a service account."""
         folder.mkdir(exist_ok=True)
         (folder / "token").write_text(token)

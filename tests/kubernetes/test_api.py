@@ -5,7 +5,6 @@ from collections.abc import Callable
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
-from types import SimpleNamespace
 
 import pytest
 
@@ -206,8 +205,7 @@ class TestFaults:
             api.write_event(connected(pod))
 
     def test_ca_of_an_older_cluster(self, pod: Pod, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-        """Its certificates have no key identifiers. urllib3 requires them if it finds Python 3.13 or newer."""
-        monkeypatch.setattr("urllib3.util.ssl_.sys", SimpleNamespace(version_info=(3, 13)))
+        """Its certificates have no key identifiers, which urllib3 requires."""
         monkeypatch.setattr("tests.kubernetes.fake_server.server_certificate", older_server_certificate)
         (folder := tmp_path / "older").mkdir()
         with FakeApiServer(folder).running() as server:

@@ -169,7 +169,7 @@ def running_prometheus(folder: Path, host: Host | None = None) -> Iterator[Prome
     def ready() -> bool:
         try:
             return prometheus.query("vector(1)") != []
-        except (OSError, EOFError):
+        except OSError, EOFError:
             return False
 
     started = host.command(*command) if host else command

@@ -27,7 +27,7 @@ def version(tag: object, repository: str = APP) -> ImageReference:
 class Node(FakeOtherNodes):
     """A node with its containerd, and its `Advertisements`. All nodes of `cluster` see its facts at once."""
 
-    def __init__(self, cluster: list["Node"], *patterns: str) -> None:
+    def __init__(self, cluster: list[Node], *patterns: str) -> None:
         self.me, self.cluster = str(len(cluster)), cluster
         self.advertisements: set[str] = set()
         self.images: dict[ImageReference, SharedImage] = {}

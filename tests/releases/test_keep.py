@@ -58,7 +58,7 @@ def test_copies_are_placed_counted_and_served_after_their_deletion(tmp_path: Pat
         Repository(origin, name) for name in ("everywhere", "twice", name_placed_on("node-2"), *NAMES)
     ]
     entries = [everywhere.image, {"image": twice.image, "copies": 2}, {"image": once.image, "copies": 1}]
-    entries += map(only_on, NAMES, selected)
+    entries += map(only_on, NAMES, selected, strict=False)
     copies = {everywhere.image: 2, twice.image: 2} | {one.image: 1 for one in (once, *selected)}
     options = [*write_list(tmp_path / "peerd.yaml", entries), *QUICK, "--registry", f"reg.test={origin.url}"]
     with running_releases(tmp_path, [LAST_RELEASE, THIS_TREE], *options, each=LABELS) as nodes:

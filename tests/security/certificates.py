@@ -122,5 +122,5 @@ def first_bytes(
         with plain, tls.wrap_socket(plain, session=session) as connection:
             connection.sendall(first_request(connection, headers))
             return connection.recv(65536)
-    except (ssl.SSLError, ConnectionError):
+    except ssl.SSLError, ConnectionError:
         return b""

@@ -37,7 +37,7 @@ async def body_for(address, context, *, sni="node-a.peerd"):
         writer.write(b"GET / HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n")
         response = await asyncio.wait_for(reader.read(), 30)
         writer.close()
-    except (OSError, ssl.SSLError):
+    except OSError, ssl.SSLError:
         return b""
     return response.partition(b"\r\n\r\n")[2]
 

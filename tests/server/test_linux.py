@@ -4,7 +4,6 @@ import errno
 import os
 import re
 import resource
-import socket
 from pathlib import Path
 
 import pytest
@@ -17,13 +16,13 @@ from tests.support.origin import Origin, file
 
 ROOT = Path(__file__).parents[2]
 
-MISSING = ("memfd_create", "RWF_NOWAIT", "O_PATH", "O_TMPFILE", "SEEK_DATA")
-"""The names of `os` that a node needs and conda-forge's Python 3.11.0 lacks. Its later builds lack the first two."""
+MISSING = ("memfd_create", "RWF_NOWAIT")
+"""The names of `os` that a node needs and conda-forge's Python lacks."""
 
-# These and their relatives, which glibc has gained since version 2.12.
+# These and their relatives, which glibc has gained since version 2.17.
 _NEWER_NAMES = re.compile(
-    r"\b(?:os|signal)\.(?:memfd_create|MFD_|RWF_|O_PATH|O_TMPFILE|SEEK_DATA|SEEK_HOLE|copy_file_range|getrandom|pidfd_|setns|statx)"
-    r"|\bfcntl\.F_(?:OFD_|SEAL_|\w+_SEALS|\wETPIPE_SZ)|\bsocket\.TCP_USER_TIMEOUT"
+    r"\b(?:os|signal)\.(?:memfd_create|MFD_|RWF_|copy_file_range|getrandom|pidfd_|setns|statx)"
+    r"|\bfcntl\.F_(?:OFD_|SEAL_|\w+_SEALS|\wETPIPE_SZ)"
 )
 
 
@@ -31,14 +30,6 @@ def test_newer_names_are_used_in_one_module() -> None:
     sources = [*ROOT.glob("app/**/*.py"), *ROOT.glob("peerd_gossip/**/*.py")]
     users = [path for path in sources if _NEWER_NAMES.search(path.read_text(encoding="utf-8"))]
     assert users == [ROOT / "app" / "linux.py"]
-
-
-@pytest.mark.parametrize("name", ["O_PATH", "O_TMPFILE", "SEEK_DATA", "TCP_USER_TIMEOUT"])
-def test_constant_has_the_value_of_the_c_library(name: str) -> None:
-    known = vars(os) | vars(socket)
-    if name not in known:
-        pytest.skip(f"this Python has no {name}")
-    assert getattr(linux, name) == known[name]
 
 
 def test_file_in_memory_uses_no_disk_and_is_not_inherited(monkeypatch: pytest.MonkeyPatch) -> None:

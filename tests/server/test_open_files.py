@@ -65,7 +65,7 @@ async def is_served(reader: asyncio.StreamReader) -> bool:
     async with asyncio.timeout(SECONDS_MAX):
         try:
             return (await reader.readuntil(b"bytes")).startswith(b"HTTP/1.1 200 ")
-        except (asyncio.IncompleteReadError, ConnectionResetError):
+        except asyncio.IncompleteReadError, ConnectionResetError:
             return False
 
 

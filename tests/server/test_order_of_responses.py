@@ -148,7 +148,7 @@ class Client:
                     assert body == DATA[span.start : span.stop] or " 502 " in head.partition("\r\n")[0]
                 self._responses += 1
                 self._has_read.set()
-        except (asyncio.IncompleteReadError, ConnectionError):
+        except asyncio.IncompleteReadError, ConnectionError:
             return "closed"
         return "all answered"
 

@@ -16,7 +16,7 @@ class Server(ThreadingHTTPServer):
     request_queue_size = 128
 
     def __init__(
-        self, address: tuple[str, int], handler: type["Handler"], owner: Any, tls: ssl.SSLContext | None = None
+        self, address: tuple[str, int], handler: type[Handler], owner: Any, tls: ssl.SSLContext | None = None
     ) -> None:
         self.address_family = socket.AF_INET6 if ":" in address[0] else socket.AF_INET
         super().__init__(address, handler)

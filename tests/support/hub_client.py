@@ -28,7 +28,7 @@ class Client:
     is_old: bool = False
     """Whether it has huggingface_hub 0.34."""
 
-    def begin(self, call: str, **arguments: Any) -> "Call":
+    def begin(self, call: str, **arguments: Any) -> Call:
         """Start a call of a function of `huggingface_hub`."""
         command = [sys.executable, "-m", "tests.support.hub_client", call, json.dumps(arguments)]
         return Call(

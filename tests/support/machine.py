@@ -11,11 +11,8 @@ from concurrent.futures import Executor, ThreadPoolExecutor
 from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
-from typing import TypeVar
 
 from tests.support.needs import need_root
-
-Result = TypeVar("Result")
 
 _CLONE_NEWNS = 0x00020000
 _FOLDERS = ("/etc", "/run", "/var/lib")
@@ -28,7 +25,7 @@ class Machine:
 
     _thread: Executor
 
-    def run(self, function: Callable[[], Result]) -> Result:
+    def run[Result](self, function: Callable[[], Result]) -> Result:
         """Call `function` on this machine. Returns its result."""
         return self._thread.submit(function).result()
 

@@ -261,7 +261,7 @@ def is_ready(host: str, port: int) -> bool:
     try:
         with Wire(host, port) as wire:
             return wire.ask("/readyz").status == 200
-    except (OSError, EOFError):
+    except OSError, EOFError:
         return False
 
 

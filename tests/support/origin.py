@@ -70,7 +70,7 @@ class Origin:
 
     @classmethod
     @contextmanager
-    def running(cls, tls: ssl.SSLContext | None = None) -> Iterator["Origin"]:
+    def running(cls, tls: ssl.SSLContext | None = None) -> Iterator[Origin]:
         """Run an origin within this block."""
         origin = cls(tls)
         thread = threading.Thread(target=lambda: asyncio.run(origin._serve()), name="origin")

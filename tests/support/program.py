@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractContextManager, contextmanager, suppress
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import pytest
 
@@ -22,13 +22,12 @@ ENDED_WITHIN_SECONDS = 12.0 + 30.0
 
 LOG_LINES_SHOWN = 25
 
-T = TypeVar("T")
 
 _PARENT = ThreadPoolExecutor(1, thread_name_prefix="parent")
 """The thread that starts all processes. The kernel kills them when this thread ends (PR_SET_PDEATHSIG of prctl(2)), so
 it must persist."""
 
-RUNNING: list["Program"] = []
+RUNNING: list[Program] = []
 """All running programs. Their logs are shown when a test fails."""
 
 UNPRIVILEGED = ("setpriv", "--bounding-set=-dac_override,-dac_read_search") if os.geteuid() == 0 else ()
@@ -78,7 +77,9 @@ class Program:
     def wait_until_ready(self) -> None:
         self.wait_until(self._ready, "ready")
 
-    def wait_until(self, look: Callable[[], T], what: str, *, holds: Callable[[T], object] = bool, **times: float) -> T:
+    def wait_until[T](
+        self, look: Callable[[], T], what: str, *, holds: Callable[[T], object] = bool, **times: float
+    ) -> T:
         """`waiting.wait_until`, which also fails if the process ends, and shows the end of its log."""
         __tracebackhide__ = True
 
@@ -125,7 +126,7 @@ class Program:
         self._process = self._started()
         self.wait_until(self._ready, "ready", **times)
 
-    def beside(self, *options: str) -> "Program":
+    def beside(self, *options: str) -> Program:
         """Start the same command with more options, while this process keeps running."""
         return Program(self.name, [*self._command, *options], self.log, ready=self._ready)
 

@@ -5,15 +5,12 @@ chooses the long form of each test.
 """
 
 import os
-from typing import TypeVar
 
 SEED = int(os.environ.get("PEERD_TEST_SEED") or 1)
 
 IS_SOAK = os.environ.get("PEERD_TEST_SOAK") == "1"
 
-Size = TypeVar("Size")
 
-
-def sized(short: Size, *, soak: Size) -> Size:
+def sized[Size](short: Size, *, soak: Size) -> Size:
     """A count, a duration or a list of seeds: `soak` in `make soak`, and otherwise `short`."""
     return soak if IS_SOAK else short

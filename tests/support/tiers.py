@@ -62,7 +62,7 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
 
 
 @pytest.hookimpl(optionalhook=True)
-def pytest_xdist_make_scheduler(config: pytest.Config, log: object) -> "ByTierAndFile | None":
+def pytest_xdist_make_scheduler(config: pytest.Config, log: object) -> ByTierAndFile | None:
     return ByTierAndFile(config, log) if config.getvalue("dist") == "loadfile" else None
 
 

@@ -28,7 +28,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from functools import partial, wraps
-from typing import Any, TypeVar
+from typing import Any
 
 import grpc.aio._channel
 import pytest
@@ -36,8 +36,6 @@ import uvloop
 
 from tests.support import tiers
 from tests.support.idleness import Idleness
-
-T = TypeVar("T")
 
 TICK_SECONDS = 1e-6
 """Each reading of the clock is later than the one before, as on a real machine. Code divides by durations."""
@@ -194,7 +192,7 @@ def _wait_for_condition(real: Callable[..., bool], condition: Any, timeout: floa
     return is_notified
 
 
-def _wait_for_files(poller: Any, wait: Callable[[float | None], list[T]], seconds: float) -> list[T]:
+def _wait_for_files[T](poller: Any, wait: Callable[[float | None], list[T]], seconds: float) -> list[T]:
     """The result of `wait`, which waits for the files of a `poll` or `epoll` object. An alarm is one more file."""
     if ready := wait(0):
         return ready
@@ -210,7 +208,7 @@ def _wait_for_files(poller: Any, wait: Callable[[float | None], list[T]], second
     return wait(0)
 
 
-def _select(real: Callable[..., list[T]], selector: Any, timeout: float | None = None) -> list[T]:
+def _select[T](real: Callable[..., list[T]], selector: Any, timeout: float | None = None) -> list[T]:
     """The wait of asyncio's event loop, and of other users of `selectors`."""
     if not _CLOCK.is_timing(timeout):
         return real(selector, timeout)
@@ -240,7 +238,9 @@ def _wait_for_socket(connection: socket.socket, events: int) -> None:
         raise TimeoutError("timed out")
 
 
-def _use_socket(events: int, real: Callable[..., T], connection: socket.socket, *arguments: Any, **options: Any) -> T:
+def _use_socket[T](
+    events: int, real: Callable[..., T], connection: socket.socket, *arguments: Any, **options: Any
+) -> T:
     """A call that does not block once its socket has `events`."""
     if _CLOCK.is_timing(connection.gettimeout()) and connection.fileno() >= 0:
         _wait_for_socket(connection, events)
@@ -256,7 +256,7 @@ def _send_all(real: Callable[..., None], connection: socket.socket, data: bytes,
         rest = rest[connection.send(rest, *flags) :]
 
 
-def _use_tls(real: Callable[..., T], connection: ssl.SSLSocket, *arguments: Any, **options: Any) -> T:
+def _use_tls[T](real: Callable[..., T], connection: ssl.SSLSocket, *arguments: Any, **options: Any) -> T:
     """A call on a blocking TLS socket. Only an attempt shows whether it has to wait, and for what."""
     if not _CLOCK.is_timing(seconds := connection.gettimeout()):
         return real(connection, *arguments, **options)

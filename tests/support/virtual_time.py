@@ -6,8 +6,6 @@ Use it for simulations without sockets and threads, whose work this clock does n
 the clock of all other unit tests (unit_time.py), and begins at 0.
 """
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import selectors

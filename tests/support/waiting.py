@@ -9,16 +9,14 @@ import inspect
 import threading
 import time
 from collections.abc import Awaitable, Callable
-from typing import NoReturn, TypeVar
+from typing import NoReturn
 
 import pytest
 
 WITHIN_SECONDS = 60.0
 
-T = TypeVar("T")
 
-
-def wait_until(
+def wait_until[T](
     look: Callable[[], T],
     what: str = "",
     *,
@@ -42,7 +40,7 @@ def wait_until(
     return value
 
 
-async def until(
+async def until[T](
     look: Callable[[], T | Awaitable[T]],
     what: str = "",
     *,

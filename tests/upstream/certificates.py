@@ -27,7 +27,7 @@ class Authority:
         )
         self.ca.write_bytes(certificate.public_bytes(serialization.Encoding.PEM))
 
-    def server(self, host: str, *, clients_of: "Authority | None" = None) -> ssl.SSLContext:
+    def server(self, host: str, *, clients_of: Authority | None = None) -> ssl.SSLContext:
         """A TLS context for a server with this name or address.
 
         It requires a certificate from `clients_of`, if given.

@@ -164,7 +164,7 @@ async def upstream(script: Script, *, ssl=None) -> AsyncIterator[Upstream]:
                 asked = Asked(method, target, headers, body)
                 running.asked.append(asked)
                 await script(asked, wire)
-        except (asyncio.IncompleteReadError, OSError):
+        except asyncio.IncompleteReadError, OSError:
             pass
 
     async with listening(serve, ssl=ssl) as running.port:

@@ -109,7 +109,7 @@ class Browser:
             self._call(f"{domain}.enable")
 
     @contextmanager
-    def another_window(self) -> Iterator["Browser"]:
+    def another_window(self) -> Iterator[Browser]:
         """Open another page within this block. It shares the connections and the storage with this page."""
         with closing(Browser(self._pipe)) as window:
             yield window

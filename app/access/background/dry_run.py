@@ -7,7 +7,7 @@ keeper's own facts. If one is missing, it first stores what the peers know, so t
 from collections.abc import Awaitable, Callable, Hashable
 from dataclasses import dataclass, field, replace
 from functools import partial
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from app.access.checks.authorizer import Authorizer
 from app.access.checks.fallbacks import Fallbacks
@@ -26,7 +26,6 @@ from app.response_date import ResponseDate
 
 # ruff: noqa: ARG002 -- the arguments are those of the base classes
 
-T = TypeVar("T")
 
 ANY_ACCEPTED: Final = "Bearer accepted-before"
 """A placeholder `Authorization` for simulated pulls. It stands for any credential that upstream has accepted before.
@@ -112,7 +111,9 @@ class DryRun(Fallbacks):
         decisions = (decide(known, Principals(one)) for one in sorted(lasting))
         return next((one for one in decisions if isinstance(one, Allowed)), Denied.UNKNOWN)
 
-    async def fails_for_account(self, request: AccessRequest[T], lookup: UpstreamLookup[T], identity: Identity) -> bool:
+    async def fails_for_account[T](
+        self, request: AccessRequest[T], lookup: UpstreamLookup[T], identity: Identity
+    ) -> bool:
         """Return False, because a dry run sends no request."""
         return False
 
@@ -131,7 +132,7 @@ class EndlessOutage(OutageDetector):
     def __init__(self) -> None:
         pass
 
-    async def result_or_fallback(
+    async def result_or_fallback[T](
         self,
         request: Hashable,
         location: Requested,

@@ -240,9 +240,9 @@ class _CheckAttempt:
         try:
             async with asyncio.timeout(ASK_SECONDS):
                 await self._ask_upstream(role)
-        except (UpstreamDenied, UpstreamRejected, UpstreamForbidden, ContentUnknown):
+        except UpstreamDenied, UpstreamRejected, UpstreamForbidden, ContentUnknown:
             return await self._simulate_once(role)
-        except (PeerdError, TimeoutError):
+        except PeerdError, TimeoutError:
             self.repeat_after = 1
             return dry_run, error
         dry_run, error = await self._simulate_once(role)

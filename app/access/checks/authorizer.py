@@ -11,7 +11,7 @@ from collections.abc import Hashable, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 from app.access.checks.fallbacks import Fallbacks
 from app.access.checks.refusals import Refusals
@@ -51,8 +51,6 @@ from app.errors import (
 )
 from app.observability.metrics import Metrics
 
-T = TypeVar("T")
-
 STILL_PUBLIC_MS = 3_600_000
 """After this time, a pull with a secret checks again whether its repository is public. Otherwise a repository that has
 become private would stay public in outages, as long as all pulls have a secret."""
@@ -89,7 +87,7 @@ class Authorizer:
     def __post_init__(self) -> None:
         self.refusals = Refusals(self.policy, self.facts, self.check_cache, self.fallbacks, self.kept)
 
-    async def authorize(self, request: AccessRequest[T], lookup: UpstreamLookup[T]) -> ContentVersion[T]:
+    async def authorize[T](self, request: AccessRequest[T], lookup: UpstreamLookup[T]) -> ContentVersion[T]:
         """Run the access check for a request, and return the version that the client may read.
 
         Raises:
@@ -124,7 +122,7 @@ class Authorizer:
 
     # Without upstream
 
-    async def _known(
+    async def _known[T](
         self,
         request: AccessRequest[T],
         lookup: UpstreamLookup[T],
@@ -169,7 +167,7 @@ class Authorizer:
         known, content = self.facts.of(request.scope), "" if request.key is None else content_id(request.key)
         return any((one := known.shown(content, to)) and one.date > UNDATED for to in (PUBLIC, SOME_CREDENTIAL))
 
-    async def confirm(self, request: AccessRequest[T], lookup: UpstreamLookup[T]) -> None:
+    async def confirm[T](self, request: AccessRequest[T], lookup: UpstreamLookup[T]) -> None:
         """Find out whether a repository contains a digest that the client has not requested.
 
         Raises PeerdError if the registry does not confirm it. That is not recorded as a denial of a credential.
@@ -182,7 +180,7 @@ class Authorizer:
         if not (self.is_confirmed(request) or self.facts.of(request.scope).denies(PUBLIC)):
             raise failure or ContentUnknown(f"{request.location} is not public")
 
-    async def _learn(
+    async def _learn[T](
         self, request: AccessRequest[T], lookup: UpstreamLookup[T], seconds: float | None = None
     ) -> PeerdError | None:
         """Learn from a peer that the repository contains a digest, or else find out whether it is public there.
@@ -205,7 +203,9 @@ class Authorizer:
         known = self.facts.of(request.scope)
         return known.allows(PUBLIC) and not known.is_public_since(now_ms() - STILL_PUBLIC_MS)
 
-    async def ask_if_public(self, request: AccessRequest[T], lookup: UpstreamLookup[T], *, alone: bool = False) -> None:
+    async def ask_if_public[T](
+        self, request: AccessRequest[T], lookup: UpstreamLookup[T], *, alone: bool = False
+    ) -> None:
         """Record whether the registry shows a digest to anonymous requests, unless that is known.
 
         Unless `alone`, one node asks for the whole cluster. The errors of this node's own request are raised.
@@ -226,7 +226,7 @@ class Authorizer:
 
     # Asking upstream
 
-    async def ask(self, request: AccessRequest[T], lookup: UpstreamLookup[T]) -> ContentVersion[T]:
+    async def ask[T](self, request: AccessRequest[T], lookup: UpstreamLookup[T]) -> ContentVersion[T]:
         """Ask upstream with one of the request's identities after another, and return the first authorized version.
 
         If none is authorized, raise the error for the client. If upstream gave no usable response to one of the
@@ -250,7 +250,7 @@ class Authorizer:
         is_free = request.begins_pull and any(one.wants_password for one in known.verdicts(PUBLIC))
         return self.policy.asks_anonymously_first and (is_free or not known.denies(PUBLIC))
 
-    async def _ask_in_turn(
+    async def _ask_in_turn[T](
         self, request: AccessRequest[T], lookup: UpstreamLookup[T], identities: list[Identity]
     ) -> ContentVersion[T]:
         errors: dict[Identity, PeerdError] = {}
@@ -283,7 +283,7 @@ class Authorizer:
             raise NoUsableResponse(failure, is_outage=_is_outage(errors))
         raise failure
 
-    async def _attribute(
+    async def _attribute[T](
         self, lookup: UpstreamLookup[T], identity: Identity, response: _Response, of_anonymous: PeerdError | None
     ) -> tuple[Identity, _Response]:
         """Return the identity that upstream has allowed, with its response.
@@ -310,7 +310,7 @@ class Authorizer:
             is_running |= self.check_cache.is_just_refused(request, identity, self.policy.repeat_seconds)
         return Login(request.begins_pull or not is_running, location.can_log_in)
 
-    async def _ask(
+    async def _ask[T](
         self, request: AccessRequest[T], lookup: UpstreamLookup[T], identity: Identity, login: Login
     ) -> _Response:
         """Ask upstream with one identity. A refusal is recorded and raised."""
@@ -321,7 +321,7 @@ class Authorizer:
             response = await self._send(lookup, identity, login)
             if not login.is_new and await self._predates_denial(request, identity, response):
                 response = await self._send(lookup, identity, replace(login, is_new=True))
-        except (Inconclusive, LoginWanted):
+        except Inconclusive, LoginWanted:
             raise
         except PeerdError as error:
             to_raise = await self.refusals.heed(request, lookup, identity, error)
@@ -342,7 +342,7 @@ class Authorizer:
         client = await self.facts.principals(request, identity, is_accepted=True)
         return known.date(client.presented, DENYING) > now_ms() - 1000 * response.age_seconds
 
-    async def _send(self, lookup: UpstreamLookup[T], identity: Identity, login: Login) -> _Response:
+    async def _send[T](self, lookup: UpstreamLookup[T], identity: Identity, login: Login) -> _Response:
         # A credential may be revoked while upstream responds, and a token outlives its password. So the verdict is
         # dated from before the request, or from the login. Otherwise it could end a later denial.
         began = self.check_cache.clock()
@@ -366,7 +366,7 @@ class Authorizer:
             return None
         return result if isinstance(result, self.policy.cached_denials) else None
 
-    async def _accept(
+    async def _accept[T](
         self,
         request: AccessRequest[T],
         lookup: UpstreamLookup[T],
@@ -413,7 +413,7 @@ def _is_outage(errors: Mapping[Identity, PeerdError]) -> bool:
     return isinstance(next(of_node, None) if isinstance(anonymous, _TooSlow) else anonymous, UpstreamDown)
 
 
-async def with_node_credential(request: AccessRequest[T], lookup: UpstreamLookup[T]) -> AccessRequest[T]:
+async def with_node_credential[T](request: AccessRequest[T], lookup: UpstreamLookup[T]) -> AccessRequest[T]:
     """Return the request with the node credential as its last identity, if the client may use one."""
     node = await lookup.node_identity()
     return request if node is None else replace(request, identities=[*request.identities, node])

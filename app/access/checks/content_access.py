@@ -120,7 +120,7 @@ class ContentAccess:
         if not await self._is_file(location):
             try:
                 return await self._find_blob(location.plain)  # No header can select other bytes for a digest.
-            except (UpstreamError, ContentUnknown, SourceLied):
+            except UpstreamError, ContentUnknown, SourceLied:
                 if not location.headers:
                     raise
         return await self._find_file(replace(location, digest=None))

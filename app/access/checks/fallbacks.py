@@ -9,7 +9,7 @@ import time
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass, field, replace
 from functools import partial
-from typing import Any, NoReturn, TypeVar
+from typing import Any, NoReturn
 
 from cachetools import TTLCache
 
@@ -41,7 +41,6 @@ from app.response_date import ResponseDate
 
 log = logging.getLogger(__name__)
 
-T = TypeVar("T")
 
 PUBLIC_SECONDS = 3600.0
 """With `--consent upstream`, public content is served in an outage for this long after its last access check, or for
@@ -60,7 +59,9 @@ class Fallbacks:
     ttl_seconds: float
     _failing_for_all: TTLCache[str, None] = field(default_factory=lambda: TTLCache(REMEMBERED_MAX, REUSE_SECONDS))
 
-    async def find(self, request: AccessRequest[T], lookup: UpstreamLookup[T]) -> Fallback[ContentVersion[T]] | Denied:
+    async def find[T](
+        self, request: AccessRequest[T], lookup: UpstreamLookup[T]
+    ) -> Fallback[ContentVersion[T]] | Denied:
         """Return the fallback for a request, or the reason why the client may read no version.
 
         Each of the client's identities is tried. The result is the first of these that exists:
@@ -103,7 +104,7 @@ class Fallbacks:
             return only_in_outage[0]
         return self._error(request, consulted.values(), silent_seconds) or denied
 
-    def _error(
+    def _error[T](
         self, request: AccessRequest[T], consulted: Collection[Knowledge], silent_seconds: float
     ) -> Fallback[ContentVersion[T]] | None:
         """Return a fallback that raises an error, for a client that may read no version; None if it should wait."""
@@ -118,7 +119,7 @@ class Fallbacks:
         is_kept = request.digest_version is not None and any(known.is_kept for known in consulted)
         return replace(error, is_reusable=False, is_kept=is_kept)
 
-    async def may_read(
+    async def may_read[T](
         self,
         request: AccessRequest[T],
         identity: Identity,
@@ -183,7 +184,7 @@ class Fallbacks:
             await self.facts.add_verdicts(request, key, client, known)
         return decide(known, client, is_pod=is_pod)
 
-    async def _serve(
+    async def _serve[T](
         self,
         request: AccessRequest[T],
         lookup: UpstreamLookup[T],
@@ -209,7 +210,7 @@ class Fallbacks:
             self.served_stale(request.stale_kind, request.location, version.response_date or ResponseDate.now(), reason)
         return version
 
-    def _is_denied_since(self, request: AccessRequest[T], client: Principals, known: Knowledge) -> bool:
+    def _is_denied_since[T](self, request: AccessRequest[T], client: Principals, known: Knowledge) -> bool:
         """Return whether this node has learned of a denial after it had gathered `known`."""
         if not self.policy.uses_records or known.is_unrestricted_by_policy:
             return False
@@ -218,7 +219,9 @@ class Fallbacks:
                 known.facts.add(verdict)
         return is_denied(known, client)
 
-    async def fails_for_account(self, request: AccessRequest[T], lookup: UpstreamLookup[T], identity: Identity) -> bool:
+    async def fails_for_account[T](
+        self, request: AccessRequest[T], lookup: UpstreamLookup[T], identity: Identity
+    ) -> bool:
         """Return whether the registry fails at the client's login, but responds to others. That is no outage.
 
         A registry may lock an account after failed logins, so a revoked secret's own retries could otherwise open it.

@@ -9,7 +9,6 @@ from abc import abstractmethod
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
-from typing import Generic, TypeVar
 
 from app.access.checks.authorizer import Authorizer
 from app.access.checks.header_variants import PlainAccess, Variants
@@ -31,11 +30,6 @@ from app.resolver.blobs import BlobFinder, Found
 from app.resolver.manifests import FoundManifest, Manifests
 from app.upstream import UpstreamSource
 from app.upstream.auth.token import LoginState, is_own_secret
-
-T = TypeVar("T")
-Reported = TypeVar("Reported")
-Opened = TypeVar("Opened")
-At = TypeVar("At", bound=Requested)
 
 
 @dataclass(frozen=True, slots=True)
@@ -64,7 +58,7 @@ class LookupContext:
         return None if secret is None else Identity(secret, is_node=True, is_for_other_hosts=not is_own_secret(secret))
 
 
-class AtRegistry(UpstreamLookup[T], Generic[At, T]):
+class AtRegistry[At: Requested, T](UpstreamLookup[T]):
     """The base class of the lookups that may log in at a registry."""
 
     def __init__(self, context: LookupContext, location: At) -> None:
@@ -103,7 +97,7 @@ class AtRegistry(UpstreamLookup[T], Generic[At, T]):
         return replace(self._location, authorization=identity.authorization, login=login)
 
 
-class _ByDigest(AtRegistry[At, Reported | None], Generic[At, Reported, Opened]):
+class ByDigest[At: Requested, Reported, Opened](AtRegistry[At, Reported | None]):
     """The base class of the lookups for content that is requested by digest.
 
     A version's `details` are the metadata that upstream has just reported, or None if upstream was not asked.
@@ -125,7 +119,7 @@ class _ByDigest(AtRegistry[At, Reported | None], Generic[At, Reported, Opened]):
     async def _find(self, version: ContentVersion[Reported | None]) -> Opened: ...
 
 
-class ManifestLookup(_ByDigest[ManifestInRegistry, ManifestStat, FoundManifest]):
+class ManifestLookup(ByDigest[ManifestInRegistry, ManifestStat, FoundManifest]):
     """The lookup for a manifest that is requested by digest."""
 
     async def ask(self, identity: Identity, login: Login) -> ContentVersion[ManifestStat | None]:
@@ -160,7 +154,7 @@ class ManifestLookup(_ByDigest[ManifestInRegistry, ManifestStat, FoundManifest])
         return stat
 
 
-class BlobLookup(_ByDigest[Location, Stat, Found]):
+class BlobLookup(ByDigest[Location, Stat, Found]):
     """The lookup for a blob, or for a file whose URL contains its digest.
 
     `is_listed` says whether an option lists the host. Any other host may be a server that the client itself runs.

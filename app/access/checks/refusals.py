@@ -4,7 +4,7 @@ The table "What a response does" in `app.access` lists the effect of each respon
 """
 
 from dataclasses import dataclass
-from typing import Any, TypeVar
+from typing import Any
 
 from app.access.checks.fallbacks import Fallbacks
 from app.access.records.check_cache import CheckCache
@@ -27,8 +27,6 @@ from app.errors import (
 )
 from app.upstream import challenges
 
-T = TypeVar("T")
-
 
 @dataclass(frozen=True, slots=True)
 class Refusals:
@@ -40,7 +38,7 @@ class Refusals:
     fallbacks: Fallbacks
     kept: Kept
 
-    async def heed(
+    async def heed[T](
         self, request: AccessRequest[T], lookup: UpstreamLookup[T], identity: Identity, error: PeerdError
     ) -> PeerdError:
         """Record an error if it is a refusal, and return the error to raise.
@@ -78,7 +76,7 @@ class Refusals:
         elif is_logged_in:
             self.facts.drop_undated(request, is_public=identity == ANONYMOUS, is_absent=is_absent)
 
-    async def note_page(
+    async def note_page[T](
         self, request: AccessRequest[T], lookup: UpstreamLookup[T], identity: Identity, error: SourceLied
     ) -> None:
         """Handle a response that is not the content. It counts as a refusal, unless it is a maintenance page."""
@@ -87,7 +85,9 @@ class Refusals:
         if not (self.policy.uses_records and await self._is_maintenance(request, lookup, identity)):
             await self._record(request, identity, error, Outcome.REFUSED)
 
-    async def _is_maintenance(self, request: AccessRequest[T], lookup: UpstreamLookup[T], identity: Identity) -> bool:
+    async def _is_maintenance[T](
+        self, request: AccessRequest[T], lookup: UpstreamLookup[T], identity: Identity
+    ) -> bool:
         """Return whether the keepers get a page too, or the page has gone at a second request for kept content.
 
         If no keeper can tell, their own credential shows what they would have got.

@@ -4,10 +4,10 @@
 """
 
 from dataclasses import dataclass, replace
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 from urllib.parse import urlsplit
 
-from app.access.checks.lookups import BlobLookup, FileLookup, LookupContext, ManifestLookup, ResolvedFile
+from app.access.checks.lookups import BlobLookup, ByDigest, FileLookup, LookupContext, ManifestLookup, ResolvedFile
 from app.access.repositories import Repositories, scope_of
 from app.access.request import AccessRequest, ContentVersion
 from app.access.rules.decision import ANONYMOUS, Identity
@@ -20,8 +20,6 @@ from app.content.signatures import canonical_url, is_signed
 from app.content.source import ManifestStat, Stat
 from app.content.url_digest import is_at_registry
 from app.errors import ContentUnknown
-
-T = TypeVar("T")
 
 ANY_SIGNATURE: Final = "any"
 """Stands in for the signature of a signed URL with `--consent cluster`, where all signatures count as the same
@@ -66,9 +64,7 @@ class Requests:
             is_listed = upstream.is_trusted(location.registry)
         return request, BlobLookup(self.context, location, location.digest, request.scope, is_listed=is_listed)
 
-    def part(
-        self, location: BlobInRegistry | ManifestInRegistry
-    ) -> tuple[AccessRequest[Any], BlobLookup | ManifestLookup]:
+    def part(self, location: BlobInRegistry | ManifestInRegistry) -> tuple[AccessRequest[Any], ByDigest[Any, Any, Any]]:
         """Return the access request and the lookup for a blob, or for a manifest that is requested by digest."""
         return self.manifest(location) if isinstance(location, ManifestInRegistry) else self.blob(location)
 
@@ -100,7 +96,7 @@ class Requests:
             return None
         return urlsplit(url).query if self.policy.checks_each_signature else ANY_SIGNATURE
 
-    def _by_digest(self, location: Requested, digest_version: ContentVersion[T]) -> AccessRequest[T]:
+    def _by_digest[T](self, location: Requested, digest_version: ContentVersion[T]) -> AccessRequest[T]:
         if isinstance(location, FileAtUrl):
             # The digest says which bytes are meant, so any query can only be a signature.
             without_query, _, query = location.url.partition("?")

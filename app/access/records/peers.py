@@ -41,7 +41,7 @@ class Report:
     has_copy: bool = False
     is_vouched: bool = False
 
-    def __or__(self, other: "Report") -> "Report":
+    def __or__(self, other: Report) -> Report:
         return Report(
             self.facts + other.facts,
             self.is_kept or other.is_kept,

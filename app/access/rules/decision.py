@@ -67,7 +67,7 @@ class Identity:
         return math.inf if self.signature is None else expires_at(self.signature)
 
     @property
-    def plain(self) -> "Identity":
+    def plain(self) -> Identity:
         """This identity without `headers`."""
         return replace(self, headers=())
 

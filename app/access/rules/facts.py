@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, replace
 from enum import StrEnum
 from itertools import chain
-from typing import Final, TypeVar
+from typing import Final
 
 from app.content.key import ContentKey, common_name
 
@@ -153,7 +153,6 @@ class Contains:
 
 
 Fact = Verdict | Contains
-F = TypeVar("F", bound=Fact)
 
 
 def content_id(key: ContentKey) -> str:
@@ -278,7 +277,7 @@ class Facts:
         return [one for one in self if one.principal in dropped] if dropped else []
 
 
-def _put(table: dict[str, tuple[F, ...]], subject: str, fact: F) -> bool:
+def _put[F: Fact](table: dict[str, tuple[F, ...]], subject: str, fact: F) -> bool:
     known = table.get(subject, ())
     if any(one.slot == fact.slot and one.date >= fact.date for one in known):
         return False
@@ -286,7 +285,7 @@ def _put(table: dict[str, tuple[F, ...]], subject: str, fact: F) -> bool:
     return True
 
 
-def _drop(table: dict[str, tuple[F, ...]], subject: str, is_meant: Callable[[F], bool]) -> None:
+def _drop[F: Fact](table: dict[str, tuple[F, ...]], subject: str, is_meant: Callable[[F], bool]) -> None:
     if left := tuple(one for one in table.pop(subject, ()) if not is_meant(one)):
         table[subject] = left
 

@@ -66,7 +66,7 @@ class AccessPolicy:
     checks_each_pull: bool = True
     requester: Requester
 
-    def for_pods(self) -> "AccessPolicy":
+    def for_pods(self) -> AccessPolicy:
         """Return a copy of this policy for the pod listener, where a pod gets only what upstream would serve to it.
 
         Upstream may serve more to the node than to a pod, even anonymously: the node may send a client certificate, and

@@ -22,6 +22,10 @@ from app.doctor.mirroring import check_config, examine_mirroring, observe_config
 from app.errors import BadRequest, PeerdError
 from app.settings import Settings
 
+# These are slow to load, and a new node waits for `peerd hosts install`.
+lazy from app.containerd.store.api import ContainerdUnavailable
+lazy from app.containerd.store.snapshots import Snapshots
+
 
 @click.group(short_help="Manage containerd's hosts.toml files.")
 def command() -> None:
@@ -138,10 +142,6 @@ async def _delete_snapshots(settings: Settings) -> None:
     containerd then removes the snapshots that no image needs. A failure is printed instead of raised, because the
     leases also expire by themselves.
     """
-    # Imported late, so that `peerd hosts install` starts quickly: a new node waits for that command.
-    from app.containerd.store.api import ContainerdUnavailable  # noqa: PLC0415
-    from app.containerd.store.snapshots import Snapshots  # noqa: PLC0415
-
     try:
         async with Snapshots(settings.containerd_socket, settings.containerd_namespace) as containerd:
             for lease in await containerd.leases(None):

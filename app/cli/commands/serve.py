@@ -13,6 +13,7 @@ from app.cli.imports import importing
 from app.cli.options import SettingsCommand, settings_options
 from app.settings import Settings, SettingsError
 from app.settings.loading import load_only
+lazy from app.kubernetes.reporting import release_node
 
 
 class _Serve(SettingsCommand):
@@ -35,12 +36,10 @@ class _Serve(SettingsCommand):
 def _releasing_node(ctx: click.Context) -> Iterator[None]:
     try:
         yield
-    except (click.UsageError, SettingsError):
+    except click.UsageError, SettingsError:
         with suppress(SettingsError):
             settings = load_only(("startup_taint", "node_name"), ctx.params, os.environ)
             if settings.startup_taint:
-                from app.kubernetes.reporting import release_node  # noqa: PLC0415 - slow to load
-
                 asyncio.run(release_node(settings, os.environ))
         raise
 

@@ -45,7 +45,7 @@ def certificate_in(key: Path) -> str | None:
     try:
         _server_context(key)
         _, begin, rest = key.read_text().partition(ssl.PEM_HEADER)
-    except (FileNotFoundError, ssl.SSLError, UnicodeDecodeError):
+    except FileNotFoundError, ssl.SSLError, UnicodeDecodeError:
         return None
     return begin + rest
 

@@ -99,7 +99,7 @@ def _log_start(results: Iterable[MirrorResult]) -> None:
             log.info("the hosts.toml of %s: %s", result.name, result.outcome)
 
 
-async def _check(watcher: "MirrorWatcher", disk: _Disk) -> None:
+async def _check(watcher: MirrorWatcher, disk: _Disk) -> None:
     while True:
         await asyncio.sleep(_CHECK_SECONDS)
         for result in await disk(watcher.check):

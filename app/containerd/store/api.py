@@ -197,7 +197,7 @@ class ContainerdApi:
                 written_at[digest] = _seconds(status.updated_at)
         return written_at
 
-    async def read(self, digest: Digest, offset: int, size: int) -> AsyncGenerator[bytes, None]:
+    async def read(self, digest: Digest, offset: int, size: int) -> AsyncGenerator[bytes]:
         """Yield `size` bytes of a blob from `offset` on, in the buffers that containerd sends (1 MiB each).
 
         `size` must be at least 1. Closing the iterator ends the call.
@@ -228,7 +228,7 @@ class ContainerdApi:
         except BlobAbsent:
             return False
 
-    def events(self) -> AsyncGenerator[str, None]:
+    def events(self) -> AsyncGenerator[str]:
         """Yield the topic of each future event about the namespace's images and content, until the connection ends.
 
         containerd does not confirm when the subscription takes effect, so a change shortly after this call may be
@@ -237,7 +237,7 @@ class ContainerdApi:
         call = stub(self._channel, events_pb2, "Events", "Subscribe")
         return self._topics(call(events_pb2.SubscribeRequest(filters=_EVENT_FILTERS), metadata=self._metadata))
 
-    async def _topics(self, call: Any) -> AsyncGenerator[str, None]:
+    async def _topics(self, call: Any) -> AsyncGenerator[str]:
         try:
             with self._calling():
                 async for envelope in call:
@@ -247,7 +247,7 @@ class ContainerdApi:
             call.cancel()
         raise ContainerdUnavailable(f"containerd at {self._socket} ended the stream of events")
 
-    async def _listed(self, module: Any, service: str, request: Any) -> AsyncGenerator[Any, None]:
+    async def _listed(self, module: Any, service: str, request: Any) -> AsyncGenerator[Any]:
         call = stub(self._channel, module, service, "List")
         with self._calling():
             async for response in call(request, timeout=self._timeout_seconds, metadata=self._metadata):

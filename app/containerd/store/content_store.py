@@ -352,7 +352,7 @@ class ContainerdStore:
             return None
         return file if os.fstat(file.fileno()).st_size == blob.size else None
 
-    async def _iter_bytes(self, blob: SharedBlob, span: ByteRange) -> AsyncGenerator[bytes, None]:
+    async def _iter_bytes(self, blob: SharedBlob, span: ByteRange) -> AsyncGenerator[bytes]:
         """Yield all bytes of `span` in order: from the blob's file if that is readable, otherwise through the API.
 
         Raises:
@@ -378,7 +378,7 @@ class ContainerdStore:
             self._lose(blob.digest, str(error))
             raise
 
-    async def _iter_file_bytes(self, file: OpenFile, digest: Digest, span: ByteRange) -> AsyncGenerator[bytes, None]:
+    async def _iter_file_bytes(self, file: OpenFile, digest: Digest, span: ByteRange) -> AsyncGenerator[bytes]:
         """Yield the bytes of `span`, or fewer if the file ends early. Raises BlobAbsent if the file cannot be read."""
         loop = asyncio.get_running_loop()
         position = span.start
@@ -453,7 +453,7 @@ class ContainerdStore:
         else:
             _log.info("blobs are sent from containerd's files in %s", self._content_dir)
 
-    async def _listen(self, topics: AsyncGenerator[str, None]) -> None:
+    async def _listen(self, topics: AsyncGenerator[str]) -> None:
         async with aclosing(topics):
             async for topic in topics:
                 _log.debug("containerd: %s", topic)

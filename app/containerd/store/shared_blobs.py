@@ -56,7 +56,7 @@ class StoreEntry(Entry):
 
     owned = False
 
-    def __init__(self, blob: SharedBlob, chunk_size: int, store: ContainerdStore, shared_blobs: "SharedBlobs") -> None:
+    def __init__(self, blob: SharedBlob, chunk_size: int, store: ContainerdStore, shared_blobs: SharedBlobs) -> None:
         super().__init__(_meta(blob, chunk_size), None)
         self._digest = blob.digest
         self._store = store
@@ -284,7 +284,7 @@ class SharedBlobs:
             self._tasks.create_task(self._verify(digest, result), name=f"verify {digest}")
         return await asyncio.shield(result)
 
-    async def _verify(self, digest: Digest, result: "asyncio.Future[tuple[bytes, ...]]") -> None:
+    async def _verify(self, digest: Digest, result: asyncio.Future[tuple[bytes, ...]]) -> None:
         try:
             result.set_result(await self._store.checksums(digest, self.chunk_size))
         except BaseException as error:

@@ -32,7 +32,7 @@ def read_goals(path: Path | None) -> list[Goal]:
     """Read the list file once, and return the goals of its valid entries. An unusable file has none. Blocks."""
     try:
         entries, _ = parse_list(path.read_bytes() if path else b"")
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return []
     return [entry.goal for entry in entries]
 

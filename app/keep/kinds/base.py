@@ -99,9 +99,9 @@ class KeptContent(ABC):
                 await self._probe_all()
         except UpstreamBlocked:
             return None
-        except (ContentUnknown, UpstreamDenied):
+        except ContentUnknown, UpstreamDenied:
             return False
-        except (PeerdError, TimeoutError):
+        except PeerdError, TimeoutError:
             return None
         return True
 
@@ -115,9 +115,9 @@ class KeptContent(ABC):
             if not await self._has_credential():
                 return None
             await asyncio.wait_for(self.probe(), CHECK_SECONDS)
-        except (SourceLied, PageInsteadOfToken):
+        except SourceLied, PageInsteadOfToken:
             return True
-        except (PeerdError, TimeoutError):
+        except PeerdError, TimeoutError:
             return None
         return False
 

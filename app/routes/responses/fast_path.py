@@ -179,7 +179,7 @@ class FastPath:
             try:
                 requested = None if range_ is None else parse_range(range_.decode("ascii"))
                 return await plan.content.respond(requested, scope)
-            except (ContentChanged, OSError):  # The route finds the new version, or reports the disk's error.
+            except ContentChanged, OSError:  # The route finds the new version, or reports the disk's error.
                 self._forget(_target(scope), plan)
                 return None
             except PeerdError as error:

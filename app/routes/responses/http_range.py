@@ -21,12 +21,9 @@ import os
 import re
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
-from typing import TypeVar
 
 from app.content.byte_range import ByteRange, ContentRange
 from app.errors import BadRequest, RangeNotSatisfiable
-
-T = TypeVar("T")
 
 RANGES_MAX = 1024
 """The maximum number of ranges in one request.
@@ -140,7 +137,7 @@ class ByteRanges:
         self._end = f"\r\n--{boundary}--\r\n".encode()
         self.content_length = len(self._end) + sum(len(self._before(one)) + len(one) for one in ranges)
 
-    def around(self, bodies: Iterable[T]) -> Iterator[bytes | T]:
+    def around[T](self, bodies: Iterable[T]) -> Iterator[bytes | T]:
         """Yield the multipart body: each item of `bodies`, with the boundaries and headers around it.
 
         `bodies` has one item for each range. An item is taken from it only when that range is next.

@@ -8,7 +8,6 @@ import asyncio
 import logging
 import time
 from collections.abc import Awaitable, Callable
-from typing import TypeVar
 
 from cachetools import TTLCache
 from starlette.responses import Response
@@ -32,7 +31,6 @@ from app.errors import (
 
 log = logging.getLogger(__name__)
 
-T = TypeVar("T")
 
 FIND_SECONDS = 20.0
 """How long this node tries to find a file before it redirects overlaybd.
@@ -61,7 +59,7 @@ def is_bypass(error: PeerdError) -> bool:
     return not isinstance(error, about_the_request | needs_a_retry | UpstreamDenied | UpstreamRejected)
 
 
-async def _in_time(finding: Awaitable[T]) -> T:
+async def _in_time[T](finding: Awaitable[T]) -> T:
     try:
         async with asyncio.timeout(FIND_SECONDS):
             return await finding
@@ -77,7 +75,7 @@ class OverlaybdRedirects:
         self._failures: TTLCache[bytes, PeerdError] = TTLCache(_REMEMBERED_MAX, FAILED_SECONDS, clock)
         self._reported: TTLCache[str, None] = TTLCache(_REMEMBERED_MAX, REPORTED_SECONDS, clock)
 
-    async def unless_failed(self, location: FileAtUrl, find: Callable[[FileAtUrl], Awaitable[T]]) -> T:
+    async def unless_failed[T](self, location: FileAtUrl, find: Callable[[FileAtUrl], Awaitable[T]]) -> T:
         """Return the result of `find`, unless upstream was recently unavailable for the same URL and credential.
 
         In that case the earlier error is raised again at once. Raises UpstreamDown if `find` takes longer than

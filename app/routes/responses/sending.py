@@ -49,7 +49,7 @@ CACHE_STATUS = {
     SourceKind.UPSTREAM: "peerd; fwd=miss; detail=upstream",
 }
 
-BodyParts = Iterable[bytes | AsyncGenerator[Slice, None]]
+BodyParts = Iterable[bytes | AsyncGenerator[Slice]]
 
 Observer = Callable[[Callable[[], WaitCause | None], int], AbstractContextManager[Callable[[int], None]]]
 """A function that returns a context manager, which tracks one response as part of containerd's pull.
@@ -93,7 +93,7 @@ class ContentResponse(Response):
             try:
                 await send({"type": "http.response.start", "status": self.status_code, "headers": self.raw_headers})
                 await self._send_body(send)
-            except (ClientLeft, BodyBrokenOff):
+            except ClientLeft, BodyBrokenOff:
                 raise
             except (PeerdError, OSError) as error:
                 log.warning("response %s broken off after %d bytes: %s", self._transfer.id, self._transfer.done, error)
@@ -110,7 +110,7 @@ class ContentResponse(Response):
                 await self._send_range(part, send)
         await send({"type": "http.response.body", "body": b"", "more_body": False})
 
-    async def _send_range(self, slices: AsyncGenerator[Slice, None], send: Send) -> None:
+    async def _send_range(self, slices: AsyncGenerator[Slice], send: Send) -> None:
         async with aclosing(slices):
             try:
                 if self._first is not None:
@@ -127,7 +127,7 @@ class ContentResponse(Response):
 
 
 async def first_slice(
-    slices: AsyncGenerator[Slice, None],
+    slices: AsyncGenerator[Slice],
     activity: Callable[[], object],
     mirror_timeout: MirrorTimeout | None,
     waited_seconds: float = 0.0,
@@ -183,7 +183,7 @@ class _SelectedBytes:
             return []
         return [None if self.size is None else ByteRange(0, self.size)]
 
-    def without_range_of_all(self) -> "_SelectedBytes":
+    def without_range_of_all(self) -> _SelectedBytes:
         """If the only selected range is the whole content, return a selection without ranges, which gets status 200.
 
         Otherwise return this selection unchanged.
@@ -332,7 +332,7 @@ class FoundContent:
 
     async def _first_slices(
         self, readable: Readable, wanted: ByteRange | None, headers: Headers
-    ) -> AsyncGenerator[Slice, None]:
+    ) -> AsyncGenerator[Slice]:
         """Return the slices (ranges of open files that are ready to be sent) for `wanted`, the response's first range.
 
         If upstream has recently denied a request for this file, the first missing chunk is fetched now, so that another

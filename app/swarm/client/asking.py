@@ -9,21 +9,18 @@ through `Peers.document`, which also records in the ranking how the peer has res
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Iterable
-from typing import TypeVar
 
 from app.errors import SourceError
 from peerd_gossip import Member
 
 log = logging.getLogger(__name__)
 
-T = TypeVar("T")
-Peer = TypeVar("Peer", bound=Member | str)
 
-Ask = Callable[[Peer], Awaitable[T | None]]
+type Ask[Peer: Member | str, T] = Callable[[Peer], Awaitable[T | None]]
 """A function that sends one request to a peer. It raises SourceError or TimeoutError if the request fails."""
 
 
-async def one(peer: Peer, ask: Ask[Peer, T]) -> T | None:
+async def one[Peer: Member | str, T](peer: Peer, ask: Ask[Peer, T]) -> T | None:
     """Return the peer's response, or None if the peer fails or sends no valid response."""
     try:
         return await ask(peer)
@@ -32,7 +29,9 @@ async def one(peer: Peer, ask: Ask[Peer, T]) -> T | None:
     return None
 
 
-async def each(peers: Iterable[Peer], ask: Ask[Peer, T], *, at_once: int | None = None) -> list[T]:
+async def each[Peer: Member | str, T](
+    peers: Iterable[Peer], ask: Ask[Peer, T], *, at_once: int | None = None
+) -> list[T]:
     """Ask all `peers`, and return their valid responses.
 
     `at_once` limits the number of concurrent requests. With that limit, `peers` is consumed lazily: the next peer is
@@ -47,7 +46,9 @@ async def each(peers: Iterable[Peer], ask: Ask[Peer, T], *, at_once: int | None 
     return [response for some in responses for response in some if response is not None]
 
 
-async def first(peers: Iterable[Peer], ask: Ask[Peer, T], next_seconds: Callable[[], float]) -> T | None:
+async def first[Peer: Member | str, T](
+    peers: Iterable[Peer], ask: Ask[Peer, T], next_seconds: Callable[[], float]
+) -> T | None:
     """Ask `peers` in order, and return the first valid response, or None if there is none.
 
     If a peer has not responded within `next_seconds()`, the next peer is asked in addition.

@@ -14,7 +14,6 @@ from concurrent.futures import Executor
 from contextlib import contextmanager
 from dataclasses import dataclass
 from functools import partial
-from typing import TypeVar
 
 from app.content import manifest_document
 from app.content.byte_range import ByteRange, ContentRange
@@ -32,7 +31,6 @@ from peerd_gossip import Member
 
 log = logging.getLogger(__name__)
 
-T = TypeVar("T")
 
 DOCUMENT_SECONDS = 1.0
 """The timeout in seconds for a peer's response with metadata, such as a blob's size or a tag's digest."""
@@ -166,7 +164,7 @@ class PeerClient:
         """Close all connections and wake their threads, so that none keeps running after the node has stopped."""
         self._connections.close()
 
-    async def call(
+    async def call[T](
         self,
         member: Member,
         path: str,

@@ -9,7 +9,7 @@ import logging
 import time
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from contextlib import contextmanager
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from app.cache import advertised
 from app.content.byte_range import ByteRange
@@ -28,7 +28,6 @@ from peerd_gossip import Member, MemberState, key_hash
 
 log = logging.getLogger(__name__)
 
-T = TypeVar("T")
 
 ASKED_MAX = 4
 """How many of the best-ranked peers are asked for metadata, such as a blob's size. `with_keepers` may add more."""
@@ -145,7 +144,7 @@ class Peers:
         except SourceError as error:
             log.debug("%s did not check a wrong chunk: %s", request.member.name, error)
 
-    async def post(self, member: Member, path: str, document: bytes, decode: Callable[[bytes], T]) -> T:
+    async def post[T](self, member: Member, path: str, document: bytes, decode: Callable[[bytes], T]) -> T:
         """Request bytes of a blob by posting `document` to a peer, and return `decode(response_body)`.
 
         Raises SourceError if the peer fails or sends wrong bytes.
@@ -209,7 +208,7 @@ class Peers:
         asked = self.with_keepers(list(chosen), texts, path)
         return await asking.each(asked, lambda member: self.document(member, path, Resolution.from_json))
 
-    async def _ask(self, texts: Sequence[str], path: str, read: Callable[[bytes], T]) -> T | None:
+    async def _ask[T](self, texts: Sequence[str], path: str, read: Callable[[bytes], T]) -> T | None:
         """Request `path` from the peers that advertise any key in `texts`. Return the first valid response, or None."""
         found = self.with_keepers(self.holders(texts, path)[:ASKED_MAX], texts, path)
         # Leave out keepers that the ranking avoids, because upstream may respond sooner than they do.
@@ -272,7 +271,7 @@ class Peers:
         """
         return self.ranking.order(members, path, zone=self.gossip.me.zone)
 
-    async def document(self, member: Member, path: str, read: Callable[[bytes], T]) -> T:
+    async def document[T](self, member: Member, path: str, read: Callable[[bytes], T]) -> T:
         """Request a document from a node, and record in the ranking how the node responds. Raises SourceError."""
         with self._recording(member, path):
             return await self._client.call(member, path, read)

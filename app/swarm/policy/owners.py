@@ -94,7 +94,7 @@ class Rendezvous:
                     return member
         return None
 
-    def cells(self, member: Member) -> Iterator["Rendezvous"]:
+    def cells(self, member: Member) -> Iterator[Rendezvous]:
         """Yield the cells (nested groups of nodes in a large zone) that contain `member`, the smallest first.
 
         A small zone has no cells.
@@ -124,8 +124,8 @@ class LiveMembers:
 
     @classmethod
     def of(
-        cls, me: Member, others: Iterable[Member], before: "LiveMembers | None" = None, *, new_after: int | None = None
-    ) -> "LiveMembers":
+        cls, me: Member, others: Iterable[Member], before: LiveMembers | None = None, *, new_after: int | None = None
+    ) -> LiveMembers:
         """Return the `LiveMembers` that consist of `me` and `others`.
 
         `before` is the previous result. Its cached scores are reused if the nodes are the same. Nodes that started

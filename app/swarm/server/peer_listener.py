@@ -195,7 +195,7 @@ class PeerListener:
         known = (self._store.remembered(name) if self._store is not None else None) or self._remembered(name)
         return None if known is None else known.to_json()
 
-    async def _answer(self, asked: _Asked, lease: AsyncIterator[bytes] | None) -> "Response | _ChunkResponse":
+    async def _answer(self, asked: _Asked, lease: AsyncIterator[bytes] | None) -> Response | _ChunkResponse:
         """Return the response to a request for a chunk.
 
         `lease` is the request body if this node is asked as the chunk's owner, and None if it is asked as a holder.
@@ -222,7 +222,7 @@ class PeerListener:
             return Response(status_code=416)
         return await self._respond_if_here(asked, entry) or self._decline(404, entry, asked.span.start)
 
-    async def _respond_if_here(self, asked: _Asked, entry: Entry | None) -> "Response | _ChunkResponse | None":
+    async def _respond_if_here(self, asked: _Asked, entry: Entry | None) -> Response | _ChunkResponse | None:
         """Return a response if this node has the bytes or is fetching them, and otherwise None."""
         span = asked.span
         if entry is None or span.stop > entry.meta.size:
@@ -231,7 +231,7 @@ class PeerListener:
             return await self._respond_from_cache(asked, entry)
         return await self._respond_if_block_comes(asked, entry) or await self._respond_if_chunk_comes(asked, entry)
 
-    async def _respond_if_block_comes(self, asked: _Asked, entry: Entry) -> "Response | _ChunkResponse | None":
+    async def _respond_if_block_comes(self, asked: _Asked, entry: Entry) -> Response | _ChunkResponse | None:
         span = asked.span
         fragments = entry.fragments
         if fragments is None or len(span) > BLOCK_BYTES or not fragments.is_coming(span):
@@ -243,7 +243,7 @@ class PeerListener:
             return self._respond_with_block(asked, entry, block, is_from_disk=fragments.is_from_disk(span))
         return self._decline(202, entry, span.start) if fragments.is_coming(span) else None
 
-    async def _respond_if_chunk_comes(self, asked: _Asked, entry: Entry) -> "Response | _ChunkResponse | None":
+    async def _respond_if_chunk_comes(self, asked: _Asked, entry: Entry) -> Response | _ChunkResponse | None:
         """Return a response if this node is fetching the chunk, and otherwise None.
 
         If a client waits on the asking node, the response is first delayed until the chunk arrives, for at most
@@ -266,7 +266,7 @@ class PeerListener:
 
     def _respond_with_block(
         self, asked: _Asked, entry: Entry, block: Slice, *, is_from_disk: bool
-    ) -> "Response | _ChunkResponse":
+    ) -> Response | _ChunkResponse:
         name = common_name(entry.meta.key.text)
         span = asked.span
         asker = asked.asker
@@ -297,7 +297,7 @@ class PeerListener:
 
     async def _lease(
         self, asked: _Asked, entry: Entry | None, request: protocol.LeaseRequest
-    ) -> "Response | _ChunkResponse":
+    ) -> Response | _ChunkResponse:
         """Respond as the chunk's owner: send the chunk, grant the lease, or name the lease holder."""
         name = common_name(asked.key)
         start = asked.span.start
@@ -333,7 +333,7 @@ class PeerListener:
 
     async def _lease_block(
         self, name: str, entry: Entry | None, asked: _Asked, chunk_start: int, failed: frozenset[str]
-    ) -> "Response | _ChunkResponse":
+    ) -> Response | _ChunkResponse:
         """Respond to a lease request for a block (a small part of a chunk): send it, grant the lease, or name a node.
 
         To spread the load, the nodes that need the block form a tree, and each gets the block from its parent. So even
@@ -353,7 +353,7 @@ class PeerListener:
     def _refer(self, lease: Reply, entry: Entry | None, start: int) -> Response:
         return self._decline(409 if lease.kind is ReplyKind.LEASE else 423, entry, start, lease.alternates)
 
-    async def _respond_from_cache(self, asked: _Asked, entry: Entry) -> "Response | _ChunkResponse":
+    async def _respond_from_cache(self, asked: _Asked, entry: Entry) -> Response | _ChunkResponse:
         """Return a response with a cached chunk and the following chunks up to `asked.until`, or decline the request.
 
         The chunks are pinned against eviction from now until `send` has sent them.
@@ -368,7 +368,7 @@ class PeerListener:
                 entry.unpin(pinned.start, pinned.stop)
         return response
 
-    async def _check_and_admit(self, asked: _Asked, entry: Entry, pinned: range) -> "Response | _ChunkResponse":
+    async def _check_and_admit(self, asked: _Asked, entry: Entry, pinned: range) -> Response | _ChunkResponse:
         span = asked.span
         asker = asked.asker
         chunks = span.chunks(entry.meta.chunk_size)
@@ -463,7 +463,7 @@ class PeerListener:
         waited_bytes = round(self._downloader.limit_seconds(entry) * protocol.LIMITED_BYTES_PER_S)
         return self._downloader.received_bytes(entry) + waited_bytes
 
-    async def send(self, answer: "_ChunkResponse", send: Any) -> None:
+    async def send(self, answer: _ChunkResponse, send: Any) -> None:
         """Send a response whose upload was admitted, and then release its pins and its upload slot."""
         entry = answer.entry
         chunks = answer.chunks

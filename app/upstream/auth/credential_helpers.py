@@ -66,7 +66,7 @@ def _run(name: str, server: str) -> Mapping[str, str] | None:
     try:
         document = json.loads(output)
         username, secret = str(document["Username"]), str(document["Secret"])
-    except (ValueError, KeyError, TypeError):
+    except ValueError, KeyError, TypeError:
         _log.warning("no credential for %s: %s get prints no Username and Secret", server, program(name))
         return None
     return {"identitytoken": secret} if username == _IDENTITY else {"username": username, "password": secret}

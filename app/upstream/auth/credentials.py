@@ -181,7 +181,7 @@ class CredentialFile:
         found = (self._credential(scope, entry) for scope, entry in matching)
         return list(dict.fromkeys(credential for credential in found if credential is not None))
 
-    def _helper_entry(self, config: DockerConfig, wanted: "_Scope") -> Mapping[str, object]:
+    def _helper_entry(self, config: DockerConfig, wanted: _Scope) -> Mapping[str, object]:
         """Return `{host: entry}` with the credential that a credential helper has for the host of `wanted`.
 
         Returns `{}` if no helper applies, or if the helper supplies no credential. The caller merges the result into
@@ -194,7 +194,7 @@ class CredentialFile:
         entry = self._helpers.get(helper, docker_hub.HELPER_KEY if host.host == docker_hub.NAME else str(host))
         return {} if entry is None else {str(host): entry}
 
-    def _credential(self, scope: "_Scope", entry: object) -> Credential | None:
+    def _credential(self, scope: _Scope, entry: object) -> Credential | None:
         try:
             return _credential(entry)
         except ValueError as error:
@@ -227,7 +227,7 @@ class _Scope:
             tuple(filter(None, path)),
         )
 
-    def covers(self, other: "_Scope") -> bool:
+    def covers(self, other: _Scope) -> bool:
         """Return whether an entry with this key also applies to `other`.
 
         As in kubelet, a wildcard matches within one label of the host name.

@@ -66,7 +66,7 @@ def _loaded(data: bytes) -> object:
     except yaml.MarkedYAMLError as error:
         position = f" at line {error.problem_mark.line + 1}" if error.problem_mark else ""
         raise ValueError(f"it is not valid YAML or JSON{position}") from None
-    except (yaml.YAMLError, ValueError):
+    except yaml.YAMLError, ValueError:
         raise ValueError("it is not valid YAML or JSON in UTF-8") from None
 
 
@@ -177,7 +177,7 @@ def matches(pattern: str, image: str) -> bool:
     """
     globs, wanted_port, prefix = _parts(pattern)
     labels, port, path = _parts(image)
-    is_host = len(globs) == len(labels) and all(map(fnmatchcase, labels, globs))
+    is_host = len(globs) == len(labels) and all(map(fnmatchcase, labels, globs, strict=True))
     return is_host and port == wanted_port and path.startswith(prefix)
 
 

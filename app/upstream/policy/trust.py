@@ -209,7 +209,7 @@ def _in_system_folders() -> list[str | bytes]:
 def _bytes_if_readable(file: Path) -> bytes | None:
     try:
         return file.read_bytes()
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return None
 
 

@@ -227,7 +227,7 @@ class StreamedUpstreamResponse:
         try:
             async with asyncio.timeout(_UNNEEDED_BODY_SECONDS_MAX):
                 return await _short_body("GET", self, _UNNEEDED_BODY_BYTES_MAX)
-        except (TimeoutError, UpstreamUnavailable):
+        except TimeoutError, UpstreamUnavailable:
             return None
 
 

@@ -14,7 +14,6 @@ from dataclasses import dataclass
 
 from aiohappyeyeballs import start_connection
 
-from app import linux
 from app.concurrency.timeouts import stepped_timeout
 from app.errors import UpstreamDown, UpstreamUnavailable, UpstreamUntrusted
 from app.http1 import HANG_UPS, Connection, NotHttp, TlsHangUp
@@ -174,7 +173,7 @@ class Dialler:
             if isinstance(error, TimeoutError) or getattr(error, "errno", None):
                 raise
             raise ServerUnreachable("none of its addresses accepts a connection") from error
-        connected.setsockopt(socket.IPPROTO_TCP, linux.TCP_USER_TIMEOUT, round(self.acknowledged_seconds * 1000))
+        connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, round(self.acknowledged_seconds * 1000))
         return connected
 
 

@@ -128,7 +128,7 @@ def _say(line: str) -> None:
 
 
 def _connect() -> None:
-    """Configure the client, without the strict checks of Python 3.13, which refuse the CAs of older clusters."""
+    """Configure the client, without Python's strict checks, which refuse the CAs of older clusters."""
     # `load_config` would print a warning in a pod, which Helm shows.
     (config.load_kube_config if "KUBECONFIG" in os.environ else config.load_incluster_config)()
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)

@@ -1,7 +1,5 @@
 """A member that sends arbitrary data to another member's gossip listener."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections import Counter

@@ -1,7 +1,5 @@
 """The gossip listener limits connections before TLS, and the calls of each member."""
 
-from __future__ import annotations
-
 import asyncio
 import resource
 from collections.abc import AsyncIterator, Iterator

@@ -1,7 +1,5 @@
 """Nodes with a long network delay between them."""
 
-from __future__ import annotations
-
 from contextlib import AsyncExitStack
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Log messages about unreachable nodes."""
 
-from __future__ import annotations
-
 import socket
 
 import pytest

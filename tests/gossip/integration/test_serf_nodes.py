@@ -1,7 +1,5 @@
 """Nodes with real Serf agents, each on a separate loopback address."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import contextlib

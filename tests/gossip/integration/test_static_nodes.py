@@ -1,7 +1,5 @@
 """Three real nodes on 127.0.0.1, .2 and .3 with static membership, started from one address, over real gRPC."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager

@@ -3,8 +3,6 @@
 Uses real gossip listeners, and certificates from `peerd certs`.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

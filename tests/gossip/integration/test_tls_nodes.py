@@ -1,7 +1,5 @@
 """Gossip with certificates: only members with a certificate of the cluster's CA, for their own name, are accepted."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import AsyncExitStack
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The gRPC transport with peers that do not read, are gone, or have been restarted."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator

@@ -1,7 +1,5 @@
 """The index returns the same holders as a search through all filters, after any sequence of changes."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterable
 

@@ -3,8 +3,6 @@
 Replicas that have exchanged everything are equal, and no lookup misses a key that a member holds.
 """
 
-from __future__ import annotations
-
 import random
 
 import hypothesis.strategies as st

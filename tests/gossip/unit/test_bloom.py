@@ -1,7 +1,5 @@
 """Bloom filters: sizes, keys, tombstones, and detection of invalid filters."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

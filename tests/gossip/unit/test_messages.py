@@ -1,7 +1,5 @@
 """Encoding and decoding of all messages, and the refusal of invalid ones."""
 
-from __future__ import annotations
-
 import random
 import zlib
 from collections import Counter

@@ -1,7 +1,5 @@
 """How a node processes membership changes."""
 
-from __future__ import annotations
-
 import logging
 import math
 import random

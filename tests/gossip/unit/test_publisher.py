@@ -1,7 +1,5 @@
 """When a member publishes a delta, and when a filter with a new epoch."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

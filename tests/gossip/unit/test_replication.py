@@ -1,7 +1,5 @@
 """Message exchanges between replicas, step by step, on a clock that the test advances."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -1,7 +1,5 @@
 """The roster: which incarnation and state of each member is current."""
 
-from __future__ import annotations
-
 import dataclasses
 
 import pytest

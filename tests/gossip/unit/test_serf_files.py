@@ -1,7 +1,5 @@
 """Files with Serf's encryption key, with an agent's RPC token, and with its saved members."""
 
-from __future__ import annotations
-
 import base64
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The addresses that a Serf agent joins."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import random

@@ -1,7 +1,5 @@
 """Serf's RPC protocol without sockets, with bytes as Debian's serf 0.8.2 sends them."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections import Counter

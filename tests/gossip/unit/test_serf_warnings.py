@@ -1,7 +1,5 @@
 """Repeated warnings of a Serf agent, for example while UDP is blocked between nodes."""
 
-from __future__ import annotations
-
 import pytest
 
 from peerd_gossip.membership.serf_agent import REPEAT_S, WARNINGS_MAX, log_line

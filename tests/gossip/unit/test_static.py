@@ -1,7 +1,5 @@
 """Which nodes static membership greets, and how often."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import socket

@@ -41,7 +41,7 @@ class Server:
 
     @classmethod
     @asynccontextmanager
-    async def running(cls) -> AsyncIterator["Server"]:
+    async def running(cls) -> AsyncIterator[Server]:
         server = cls()
 
         def accept(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:

@@ -4,7 +4,6 @@ import os
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import contextmanager
-from typing import TypeVar
 
 import pytest
 
@@ -18,9 +17,6 @@ CHECKS_ALLOWANCES = bool(os.environ.get("PEERD_COMPARE_ALLOWANCES"))
 
 BATCH = 30
 """Seeds for the same machines, which become slower with each image and registry."""
-
-Situation = TypeVar("Situation")
-Result = TypeVar("Result")
 
 
 def chosen_seeds() -> list[int]:
@@ -39,7 +35,7 @@ def for_each_seed(seeds: Sequence[int], group: str) -> pytest.MarkDecorator:
 
 
 @contextmanager
-def in_background(
+def in_background[Situation, Result](
     play: Callable[[Situation], Result], situations: Mapping[int, Situation], at_once: int
 ) -> Iterator[dict[int, Future[Result]]]:
     """The results by seed. Situations that have not begun at the end of the block are not played."""

@@ -29,7 +29,7 @@ class Cost:
     silence: float = 0
     standstill: float = 0
 
-    def beyond(self, allowed: "Cost") -> list[str]:
+    def beyond(self, allowed: Cost) -> list[str]:
         """The names of the costs that are too high."""
         return [name for name, value in vars(self).items() if value > getattr(allowed, name)]
 

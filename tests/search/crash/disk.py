@@ -134,7 +134,7 @@ class Disk:
                     with suppress(FileNotFoundError):
                         yield f"{prefix}{entry.name}", self._file(entry)
 
-    def _file(self, entry: "os.DirEntry[str]") -> _File:
+    def _file(self, entry: os.DirEntry[str]) -> _File:
         number = entry.inode()
         if number not in self._files:
             self._files[number] = _File(os.open(entry.path, os.O_RDONLY | os.O_CLOEXEC))

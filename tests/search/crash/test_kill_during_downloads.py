@@ -50,7 +50,7 @@ def read_and_discard(node: Node, target: str) -> None:
     """Download until the node is killed."""
     try:
         node.ask(target)
-    except (OSError, EOFError):
+    except OSError, EOFError:
         return
 
 

@@ -74,7 +74,7 @@ class Client:
                                 connections.pop(node.name).close()
                             connections[node.name] = node.connect()
                         head = connections[node.name].begin(f"/blobs/{self._store.url}/drain-{number}")
-                    except (OSError, EOFError):
+                    except OSError, EOFError:
                         if node.name in connections:
                             connections.pop(node.name).close()
                         with observed.lock:
@@ -122,7 +122,7 @@ def watch(node: Node, stop: threading.Event, statuses: list[int | None]) -> None
         status: int | None
         try:
             status = node.ask("/readyz").status
-        except (OSError, EOFError):
+        except OSError, EOFError:
             status = None
         if statuses[-1:] != [status]:
             statuses.append(status)

@@ -54,7 +54,7 @@ def converse(port: int, pieces: Sequence[bytes], *, is_complete: bool) -> tuple[
                 received += data
         except TimeoutError:
             return bytes(received), False
-        except (ConnectionResetError, BrokenPipeError):
+        except ConnectionResetError, BrokenPipeError:
             # TCP resets the connection if the node closes it before it has read everything.
             return bytes(received), False
     return bytes(received), True

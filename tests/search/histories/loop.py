@@ -58,7 +58,7 @@ class _Task(asyncio.Task[Any]):
 class Loop(VirtualLoop):
     """Runs the functions of threads itself, and tells each process about its tasks, so that they can be killed."""
 
-    running: "Loop | None" = None
+    running: Loop | None = None
     """`asyncio.get_running_loop` costs a system call."""
 
     def __init__(self) -> None:

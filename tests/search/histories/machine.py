@@ -174,7 +174,7 @@ class Containerd:
 class Process:
     """One incarnation of a node. `listeners` has the applications that it serves, by option."""
 
-    def __init__(self, machine: "Machine") -> None:
+    def __init__(self, machine: Machine) -> None:
         self.machine = machine
         self.tasks: dict[asyncio.Task[Any], None] = {}
         self.listeners: dict[str, Any] = {}
@@ -379,7 +379,7 @@ class Machine:
         """Those that a restart would find, unless the node has given them up and a full disk has not taken that."""
         try:
             saved = _versions_in(read_whole(self.layout.kept))
-        except (OSError, ValueError):
+        except OSError, ValueError:
             return set()
         cache = self.process.node.cache if self.process and self.process.node else ()
         evictable = {entry.meta.content_id for entry in cache if not cache.is_kept(entry)}

@@ -269,15 +269,17 @@ class Images:
     def is_vouched_for(self, given: Answered) -> bool:
         """Whether the user of an answer has not been refused since.
 
-        The 401 of a node's credential counts on that node, and also ends with a 404. A person's counts on all nodes, and
-        only a manifest ends it for the whole repository.
+        The 401 of a node's credential counts on that node, and also ends with a 404. A person's counts on all nodes,
+        and only a manifest ends it for the whole repository.
         """
         if given.user == ROBOT:
             machine = self._world.machines[given.node]
             is_refused = self.has_failed_login(machine, ROBOT, given.repository, until=(200, 404))
         else:
             answers = self._upstream.answers_to(given.user, given.repository) if given.user else ()
-            verdicts = (one for one in answers if one.status == 401 or (one.status == 200 and "/manifests/" in one.path))
+            verdicts = (
+                one for one in answers if one.status == 401 or (one.status == 200 and "/manifests/" in one.path)
+            )
             is_refused = [one.status for one in verdicts][-1:] == [401]
         return given.user not in self._upstream.revoked_at and not is_refused
 

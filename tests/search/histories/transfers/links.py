@@ -99,7 +99,7 @@ class _Connection:
 
     # The thread that asks
 
-    def ask(self, *request: Any, silence_seconds: float, until: float) -> "_Connection":
+    def ask(self, *request: Any, silence_seconds: float, until: float) -> _Connection:
         self._silence_seconds, self._until = silence_seconds, until
 
         async def send() -> None:
