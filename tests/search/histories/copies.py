@@ -26,14 +26,15 @@ def temporary_folder() -> tempfile.TemporaryDirectory[str]:
 
 async def in_copy(folder: Path, check: Callable[[], Awaitable[Any]]) -> Any:
     """The result of `check`, or its exception. `folder` has all files that it may change."""
-    loop = asyncio.get_running_loop()
+    loop, task = asyncio.get_running_loop(), asyncio.current_task()
     random_state = random.getstate()
     open_files = _open_files(folder)
     original = folder.rename(folder.with_suffix(".original"))
     reading, writing = os.pipe()
     if (child := os.fork()) == 0:
         try:
-            asyncio._set_running_loop(loop)  # Python resets these two in a new process.
+            asyncio._set_running_loop(loop)  # Python resets these three in a new process.
+            asyncio.tasks._swap_current_task(loop, task)
             random.setstate(random_state)
             gc.disable()
             _copy_folder(str(original), str(folder))
