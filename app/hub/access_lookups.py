@@ -51,7 +51,7 @@ class RepositoryLookup(UpstreamLookup[Listed]):
         self._metadata = metadata
         self._target = target
 
-    async def ask(self, identity: Identity, login: Login) -> ContentVersion[Listed]:  # noqa: ARG002
+    async def ask(self, identity: Identity, login: Login) -> ContentVersion[Listed]:
         """Return the repository at the target's commit, if the hub lets this identity read all of its files.
 
         Raises:
@@ -63,6 +63,8 @@ class RepositoryLookup(UpstreamLookup[Listed]):
         is_private = identity != ANONYMOUS
         try:
             pinned = await self._metadata.at_commit(self._target, credential)
+            if login.is_new:
+                await self._metadata.expire("listing", pinned.tree, is_private=is_private)
             listing, found = await self._metadata.listing(pinned, credential)
         except HubDenied as error:
             if error.response.is_denial:
@@ -127,7 +129,7 @@ class ResponseLookup(UpstreamLookup[Responded]):
         self._target = target
         self._authorization = authorization
 
-    async def ask(self, identity: Identity, login: Login) -> ContentVersion[Responded]:  # noqa: ARG002
+    async def ask(self, identity: Identity, login: Login) -> ContentVersion[Responded]:
         """Ask the hub with this identity, and return its response. Errors such as a missing file are returned too.
 
         Raises:
@@ -137,6 +139,8 @@ class ResponseLookup(UpstreamLookup[Responded]):
         credential = identity.authorization
         try:
             pinned = await self._metadata.at_commit(self._target, credential)
+            if login.is_new:
+                await self._metadata.expire("response", pinned, is_private=credential is not None)
             stored, found = await self._metadata.response(pinned, credential)
         except HubDenied as error:
             if error.response.is_denial:

@@ -10,7 +10,7 @@ import contextlib
 from collections.abc import AsyncIterator, Awaitable, Callable, Container, Iterable
 from dataclasses import dataclass, replace
 from functools import partial
-from typing import Any
+from typing import Any, Literal
 from urllib.parse import unquote
 
 from cachetools import LRUCache, TLRUCache
@@ -189,7 +189,7 @@ class MetadataCache:
         """
         found = await self._listing(target, credential, self._collapser)
         if (listing := await self.read_listing(found, is_private=credential is not None)) is None:
-            await self._resolver.expire(self._name("listing", target.tree, is_private=credential is not None))
+            await self.expire("listing", target.tree, is_private=credential is not None)
             raise Unlisted("its list of files does not stay in the cache")
         return listing, found
 
@@ -281,7 +281,7 @@ class MetadataCache:
             stored = await self._read(found, is_private=credential is not None)
             if stored is not None and not (listed and listed.contradicts(stored.response)):
                 return stored, found
-            await self._resolver.expire(self._name("response", target, is_private=credential is not None))
+            await self.expire("response", target, is_private=credential is not None)
         raise UpstreamUnavailable(f"the response for {str(target).partition('?')[0]} does not stay in the cache")
 
     async def last_response(self, target: Target, *, is_private: bool) -> tuple[Stored, Resolution] | None:
@@ -292,6 +292,10 @@ class MetadataCache:
         found = await self._resolver.last_known(self._name("response", target, is_private=is_private))
         stored = await self._read(found, is_private=is_private)
         return None if found is None or stored is None else (stored, found)
+
+    async def expire(self, wants: Literal["listing", "response"], target: Target, *, is_private: bool) -> None:
+        """Let the next request for a file list or a response ask the hub again."""
+        await self._resolver.expire(self._name(wants, target, is_private=is_private))
 
     def response_date(self, found: Resolution) -> ResponseDate:
         """Return when the hub sent the response that `found` refers to."""

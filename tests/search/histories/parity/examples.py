@@ -148,6 +148,13 @@ EXAMPLES = {
         _step("outage", None),
         _step("start_pod_by_digest", "a", None, MISTAKE),
     ),
+    "model-is-made-private-within-a-fresh-verdict": _history(
+        _step("download", "b", None, MODEL),
+        _step("make_private", repository_of(MODEL)),
+        _step("download", "a", None, MODEL, then=4),
+        OUTAGE,
+        _step("download", "b", None, MODEL),
+    ),
     "repository-with-passwords-is-made-public-again": replace(
         _history(
             _step("start_pods_at_once", None, MISTAKE),
