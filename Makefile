@@ -218,11 +218,14 @@ clean:  ## Remove .venv and the files that tools create
 clean-cache:  ## Remove the programs, images and models that tests have downloaded
 	rm -rf --one-file-system '$(CACHE)'
 
+CHECK_VERSION = import sys; sys.version_info < (3, 15) and sys.exit('peerd needs Python 3.15 or newer: set PYTHON to its path')
+
 # Checked each time, and created again if it is unusable: Python's venv module was incomplete, an installation was interrupted, the clone was
-# moved, or its Python was removed. Otherwise the file is not changed, so nothing is installed again.
+# moved, or its Python was removed or is too old. Otherwise the file is not changed, so nothing is installed again.
 $(VENV)/pyvenv.cfg: FORCE
-	@if test -e $@ && test ! -e $(INSTALLING) && $(BIN)/python -c "import pip" 2>/dev/null \
+	@if test -e $@ && test ! -e $(INSTALLING) && $(BIN)/python -c "import pip; $(CHECK_VERSION)" 2>/dev/null \
 		&& { test ! -e $(BIN)/peerd || grep -qF "$(CURDIR)/$(BIN)/python" $(BIN)/peerd; }; then exit 0; fi; \
+	$(PYTHON) -c "$(CHECK_VERSION)" || exit 1; \
 	echo "Creating a Python environment in $(CURDIR)/$(VENV)"; \
 	$(PYTHON) -m venv --clear $(VENV)
 

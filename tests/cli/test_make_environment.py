@@ -20,6 +20,7 @@ STAMP = ".venv/.installed-run"
 
 PYTHON = f"""#!/bin/sh
 # Creates environments in a moment: with the pip of the tests instead of a copy.
+[ "$1" != -c ] || exec {sys.executable} "$@"
 {sys.executable} "$@" --without-pip && cd .venv/lib/python3*/site-packages && echo {Path(pip.__file__).parents[1]} > pip.pth
 """
 
@@ -99,6 +100,16 @@ def test_uv_gets_the_settings_of_pip(tmp_path: Path, variables: dict[str, str], 
         text=True,
     )
     assert output.splitlines() == [index, "/our CAs.pem", "90"]
+
+
+def test_old_python_is_refused_at_once(tmp_path: Path) -> None:
+    shutil.copy(ROOT / "Makefile", tmp_path)
+    (tmp_path / "sitecustomize.py").write_text("import sys\nsys.version_info = (3, 14, 8)\n")
+    command = ["make", ".venv/pyvenv.cfg", f"PYTHON=env PYTHONPATH=. {sys.executable}"]
+    result = completed(command, cwd=tmp_path)
+    assert result.returncode != 0
+    assert "peerd needs Python 3.15 or newer" in result.stderr
+    assert not (tmp_path / ".venv").exists()
 
 
 def test_demo_on_another_system_points_to_docker_compose(tmp_path: Path) -> None:
