@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.fork_server import pidfd_open
 from tests.support.forked import EXECUTABLE, forked_peerd
 from tests.support.needs import need_root
 from tests.support.nodes import Node, running_alone
@@ -48,7 +49,7 @@ def test_signal_that_ends_a_node_is_its_exit_code(tmp_path: Path) -> None:
 
 def test_node_ends_with_its_launcher(tmp_path: Path) -> None:
     with running_alone(tmp_path) as node:
-        process = os.pidfd_open(node.program.pid)
+        process = pidfd_open(node.program.pid)
         node.program._process.kill()
         node.program.end()
         has_ended = multiprocessing.connection.wait([process], ENDED_WITHIN_SECONDS)

@@ -48,10 +48,10 @@ class Disk:
             self._fail_unless_in_memory(file.fileno())
             fallocate(file, mode, offset, length)
 
-        def try_open(path: Any, flags: int, mode: int = 0o777) -> int:
+        def try_open(path: Any, flags: int, mode: int = 0o777, **options: Any) -> int:
             if self.error == errno.EROFS and flags & (os.O_WRONLY | os.O_RDWR | os.O_CREAT):
                 raise OSError(self.error, "the disk is read-only")
-            return open_file(path, flags, mode)
+            return open_file(path, flags, mode, **options)
 
         monkeypatch.setattr(os, "pwrite", try_pwrite)
         monkeypatch.setattr(OpenFile, "_fallocate", try_fallocate)

@@ -25,6 +25,7 @@ from pathlib import Path
 
 _PR_SET_PDEATHSIG, _PR_CAPBSET_DROP, _PR_SET_NO_NEW_PRIVS = 1, 24, 38
 _CAPABILITY_VERSION_3 = 0x20080522
+_PIDFD_OPEN = 434
 _READ_AT_START = (
     *(b"PYTHONPATH", b"PYTHONHASHSEED", b"PYTHONIOENCODING", b"PYTHONWARNINGS", b"PYTHONPROFILEIMPORTTIME"),
     *(b"LC_ALL", b"LD_PRELOAD"),
@@ -46,6 +47,13 @@ _libc = ctypes.CDLL(None, use_errno=True)
 def _checked(result: int) -> None:
     if result != 0:
         raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
+
+
+def pidfd_open(pid: int) -> int:
+    """As `os.pidfd_open`, which conda-forge's Python lacks."""
+    descriptor = _libc.syscall(_PIDFD_OPEN, pid, 0)
+    _checked(min(descriptor, 0))
+    return descriptor
 
 
 class _Process:
@@ -141,7 +149,7 @@ def _supervise(connection: socket.socket, child: int) -> None:
     """Report the child's exit code. Returns early if the launcher ends."""
     events = select.poll()
     events.register(connection, select.POLLRDHUP)
-    events.register(os.pidfd_open(child), select.POLLIN)
+    events.register(pidfd_open(child), select.POLLIN)
     if connection.fileno() not in dict(events.poll()):
         connection.send(b"%d" % os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]))
 
