@@ -130,6 +130,7 @@ class _PrefetchPlan:
         scanned: how many consecutive chunks the latest client has read. That client will probably read on, so this many
             workers continue to prefetch even during a `PrefetchPause`.
         file_order: the file's number in the order in which files were started.
+        lost_bytes: the entry's `lost_bytes` when prefetching began.
         waiting: held by the one worker that waits until more may be fetched. The other workers wait behind it.
         progressed: wakes that worker, when a client has advanced or a fetch has ended.
     """
@@ -140,6 +141,7 @@ class _PrefetchPlan:
     whole: bool
     scanned: int
     file_order: int
+    lost_bytes: int
     link_share: float = 1.0
     has_failed: bool = False
     waiting: asyncio.Lock = field(default_factory=asyncio.Lock)
@@ -219,7 +221,9 @@ class Prefetcher:
         if (stop := self._stops.get(entry)) is not None and stop.holds_for(content, self._cache.clock()):
             return False
         self._files_started += 1
-        self._plans[entry] = _PrefetchPlan(content, content, first, whole, scanned, self._files_started)
+        self._plans[entry] = _PrefetchPlan(
+            content, content, first, whole, scanned, self._files_started, entry.lost_bytes
+        )
         self._tasks.create_task(self._fill(content, entry), name=f"prefetch {content.key}")
         return True
 
@@ -285,7 +289,6 @@ class Prefetcher:
     async def _work(self, content: Content, entry: Entry, host: Host, worker: int) -> None:
         plan = self._plans[entry]
         postponed = 0
-        lost = entry.lost_bytes
         while True:
             with await self._turn(entry, worker):
                 # The workers that already wait for a turn read the new value too.
@@ -294,7 +297,7 @@ class Prefetcher:
                 async with host.prefetch(demand, worker, lambda: plan.link_share):
                     if self._is_over(entry):
                         return
-                    if entry.lost_bytes != lost or not self._downloader.cursors.fits(entry):
+                    if entry.lost_bytes != plan.lost_bytes or not self._downloader.cursors.fits(entry):
                         # Prefetching would evict chunks and fetch them again, endlessly.
                         self._stops[entry] = _Stop(self._cache.clock())
                         return
