@@ -12,6 +12,7 @@ from pathlib import Path
 _RESTING = (b"S", b"T", b"Z")
 """Sleeping, stopped or ended. A thread that waits for a core or for the disk has another state."""
 _STAT_BYTES_MAX = 1024
+_HAS_WAIT_CHANNELS = os.path.exists("/proc/self/wchan")
 
 _PROCESS_CLOCK = 2
 _THREAD_CLOCK = 6
@@ -34,6 +35,7 @@ class Idleness:
 
     def __init__(self) -> None:
         self._main_thread = os.open(f"/proc/self/task/{os.getpid()}/stat", os.O_RDONLY)
+        self._shows_wait_channels = False
 
     def is_idle(self) -> bool:
         """Whether all threads sleep, and no packet is on its way to wake one.
@@ -42,27 +44,38 @@ class Idleness:
         reading releases. So none may have used any CPU time meanwhile.
         """
         # This opens no file, so it does not disturb a running test that counts the open files.
-        if not _is_resting(self._main_thread):
+        if _state(_pread(self._main_thread, _STAT_BYTES_MAX, 0)) not in _RESTING:
             return False
         try:
             before = _cpu_times()
-            if _has_packets_in_flight() or not all(map(_is_thread_resting, before)):
+            if _has_packets_in_flight() or not all(map(self._is_thread_resting, before)):
                 return False
             return _cpu_times() == before
         except OSError:  # A thread has just ended, or a test has used up all files.
             return False
 
+    def _is_thread_resting(self, thread: int) -> bool:
+        """A thread that was preempted within a call such as `waitpid` is shown as sleeping, but has no wait channel.
 
-def _is_resting(stat_file: int) -> bool:
-    return _pread(stat_file, _STAT_BYTES_MAX, 0).rpartition(b")")[2].split()[0] in _RESTING
+        Some kernels show no wait channel for any thread.
+        """
+        if (state := _state(_about(thread, "stat"))) != b"S" or not _HAS_WAIT_CHANNELS:
+            return state in _RESTING
+        is_waiting = _about(thread, "wchan") != b"0"
+        self._shows_wait_channels |= is_waiting
+        return is_waiting or not self._shows_wait_channels
 
 
-def _is_thread_resting(thread: int) -> bool:
-    stat_file = os.open(f"/proc/{thread}/task/{thread}/stat", os.O_RDONLY)
+def _state(stat: bytes) -> bytes:
+    return stat.rpartition(b")")[2].split()[0]
+
+
+def _about(thread: int, name: str) -> bytes:
+    file = os.open(f"/proc/{thread}/task/{thread}/{name}", os.O_RDONLY)
     try:
-        return _is_resting(stat_file)
+        return _pread(file, _STAT_BYTES_MAX, 0)
     finally:
-        os.close(stat_file)
+        os.close(file)
 
 
 def _cpu_times() -> dict[int, int]:
