@@ -1,14 +1,14 @@
-# The image of peerd: Python, Serf and a shell from Debian, and the project in a virtual environment.
+# The image of peerd: Python from its official image, Serf and a shell from Debian, and the project in a virtual environment.
 # A new node's first pod waits until the image is unpacked, so two scripts leave out what is not needed.
 #
 # Every Python package is a wheel with its hash in requirements/*.txt. So the build needs no compiler, and builds of one commit contain the
 # same packages.
 
-ARG BASE=debian:trixie-slim
+ARG BASE=python:3.15-slim-trixie
 
 FROM ${BASE} AS build
 RUN apt-get update --quiet --quiet \
-    && DEBIAN_FRONTEND=noninteractive apt-get install --quiet --quiet --yes --no-install-recommends binutils python3 python3-venv
+    && DEBIAN_FRONTEND=noninteractive apt-get install --quiet --quiet --yes --no-install-recommends binutils
 ENV PIP_NO_CACHE_DIR=1 PIP_DISABLE_PIP_VERSION_CHECK=1 PIP_ROOT_USER_ACTION=ignore
 WORKDIR /src
 COPY requirements requirements
@@ -30,8 +30,7 @@ RUN /opt/build/bin/pip wheel --no-deps --no-build-isolation --wheel-dir dist . \
 FROM ${BASE} AS system
 # ca-certificates for upstreams, serf for membership. peerd starts Serf with setpriv, which is in util-linux.
 RUN apt-get update --quiet --quiet \
-    && DEBIAN_FRONTEND=noninteractive apt-get install --quiet --quiet --yes --no-install-recommends \
-        ca-certificates python3 serf util-linux \
+    && DEBIAN_FRONTEND=noninteractive apt-get install --quiet --quiet --yes --no-install-recommends ca-certificates serf util-linux \
     && useradd --uid 65532 --user-group --no-create-home --home-dir /var/lib/peerd --shell /usr/sbin/nologin peerd \
     && install --directory --owner peerd --group peerd --mode 0750 /var/lib/peerd
 COPY scripts/slim_system.sh /

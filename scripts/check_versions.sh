@@ -1,9 +1,8 @@
 #!/bin/sh
-# check_versions.sh UV VERSION...: tests the versions that pyproject.toml allows. `make check-versions` runs it.
+# check_versions.sh UV RESOLUTION...: tests the versions that pyproject.toml allows. `make check-versions` runs it.
 #
-# A VERSION is `lowest`, for the oldest allowed dependencies on the Python of .venv, or that of a Python from conda-forge,
-# such as 3.14, for the newest ones. Each gets an environment in build/, whose node shares blobs with that of .venv, and
-# in which the tests of the code that calls libraries run.
+# A RESOLUTION is `lowest-direct`, for the oldest allowed dependencies, or `highest`. Each gets an environment in build/, whose node
+# shares blobs with that of .venv, and in which the tests of the code that calls libraries run.
 set -eu
 cd "$(dirname "$0")/.."
 uv=$1
@@ -16,21 +15,15 @@ shift
 
 check() {
     folder=build/versions/$1
-    if [ "$1" = lowest ]; then
-        python=.venv/bin/python resolution=lowest-direct
-    else
-        python=$(scripts/conda_programs.sh "python-$1")/python$1 resolution=highest
-    fi
-    "$uv" venv --quiet --clear --python "$python" "$folder" &&
-        "$uv" pip compile --quiet --python "$folder" --resolution $resolution --only-binary :all: pyproject.toml \
+    "$uv" venv --quiet --clear --python .venv/bin/python "$folder" &&
+        "$uv" pip compile --quiet --python "$folder" --resolution "$1" --only-binary :all: pyproject.toml \
             >"$folder/versions.txt" &&
         "$uv" pip install --quiet --python "$folder" --requirement "$folder/versions.txt" --editable . \
             hypothesis kubernetes-validate pytest pytest-asyncio pytest-timeout pytest-xdist &&
         scripts/check_sharing.sh "$folder/bin/peerd" .venv/bin/peerd || return 1
-    # Libraries of different ages deprecate each other's names, and hypothesis miscounts references on Python 3.14.
+    # Libraries of different ages deprecate each other's names.
     # shellcheck disable=SC2086 # a list of arguments
-    "$folder/bin/python" -m pytest --quiet --tier unit \
-        -W ignore::DeprecationWarning -W ignore::hypothesis.errors.HypothesisWarning $VERSION_TESTS
+    "$folder/bin/python" -m pytest --quiet --tier unit -W ignore::DeprecationWarning $VERSION_TESTS
 }
 
 failed=

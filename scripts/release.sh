@@ -64,7 +64,7 @@ for name in "$image" "$chart"; do
     esac
 done
 [ "$chart" != "$image" ] || fail "CHART is the image's repository; expected another, such as $image-chart"
-: "${PLATFORMS:=linux/amd64 linux/arm64}" "${BASE:=docker.io/library/debian:trixie-slim}" "${SOURCE_URL:=}"
+: "${PLATFORMS:=linux/amd64 linux/arm64}" "${BASE:=docker.io/library/python:3.15-slim-trixie}" "${SOURCE_URL:=}"
 case ${PLAIN_HTTP:=false} in
     true) tls_verify=false ;;
     false) tls_verify=true ;;

@@ -34,15 +34,19 @@ jobs:
     # The tests need Debian 12's packages, Go and root. containerd and Docker cannot store layers on the container's
     # overlay file system, so /tmp is a volume.
     container:
-      image: golang:1.26-bookworm
+      image: python:3.15-bookworm
       options: --privileged --init --volume /tmp
     steps:
-      - run: apt-get update && apt-get install --yes --no-install-recommends bzip2 mmdebstrap python3-venv qemu-user-static
+      - run: apt-get update && apt-get install --yes --no-install-recommends bzip2 mmdebstrap qemu-user-static
       - uses: actions/checkout@v4
         with:
           fetch-depth: 0 # The tests of upgrades run the last release.
           persist-credentials: false
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - uses: actions/setup-go@v6
+        with:
+          go-version: "1.27"
+          cache: false
       - uses: mamba-org/setup-micromamba@v2
       - run: ${{ matrix.command }}
 
@@ -67,7 +71,7 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-python@v5
         with:
-          python-version: "3.11"
+          python-version-file: .python-version
       - uses: mamba-org/setup-micromamba@v2
       - run: printenv REGISTRY_PASSWORD | timeout 120 docker login --username "$REGISTRY_USER" --password-stdin "${REGISTRY%%/*}"
         env:

@@ -20,14 +20,18 @@ jobs:
     timeout-minutes: 300
     # The same machine as in ci.yml.
     container:
-      image: golang:1.26-bookworm
+      image: python:3.15-bookworm
       options: --privileged --init --volume /tmp
     env:
       PEERD_TEST_NEEDS: required # A test that lacks root or a program fails, instead of being skipped.
     steps:
-      - run: apt-get update && apt-get install --yes --no-install-recommends bzip2 python3-venv
+      - run: apt-get update && apt-get install --yes --no-install-recommends bzip2
       - uses: actions/checkout@v4
         with:
           persist-credentials: false
+      - uses: actions/setup-go@v6
+        with:
+          go-version: "1.27"
+          cache: false
       - uses: mamba-org/setup-micromamba@v2
       - run: make ${{ matrix.target }}

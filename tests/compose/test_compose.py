@@ -196,14 +196,14 @@ def test_contents_of_the_image(daemon: Daemon) -> None:
     # For a node, and for the chart's uninstallation. Each must find its libraries.
     programs = "serf version && setpriv --version && find /var/lib/peerd && sleep 0 && bash -c true"
     run("--entrypoint=sh", "peerd:labelled", "-c", programs)
-    folders = run("--entrypoint=sh", "peerd:labelled", "-c", "ls /opt/peerd/lib/python3.13/site-packages").split()
+    folders = run("--entrypoint=sh", "peerd:labelled", "-c", "ls /opt/peerd/lib/python3.15/site-packages").split()
     assert {"app", "peerd_gossip"} <= set(folders)
     assert not {"tests", "bench", "scripts", "docs", "pip"} & set(folders)
 
 
 def test_image_is_small_and_complete(daemon: Daemon) -> None:
     """The build removes parts of packages. All of peerd's modules and the clients of the chart's Jobs still load."""
-    assert int(daemon.docker("image", "inspect", "--format", "{{.Size}}", "peerd:labelled")) <= 135_000_000
+    assert int(daemon.docker("image", "inspect", "--format", "{{.Size}}", "peerd:labelled")) <= 140_000_000
     script = (
         "import app, importlib, pkgutil\n"
         "for module in pkgutil.walk_packages(app.__path__, 'app.'):\n"
@@ -221,7 +221,7 @@ def test_scanners_find_the_packages_of_the_image(daemon: Daemon) -> None:
     lines = set(
         daemon.docker("run", "--rm", "--network=none", "--entrypoint=sh", "peerd:labelled", "-c", script).splitlines()
     )
-    debian = ("coreutils", "libc6", "libssl3t64", "python3.13-minimal", "serf", "util-linux", "zlib1g")
+    debian = ("coreutils", "libc6", "libssl3t64", "serf", "util-linux", "zlib1g")
     assert {"ID=debian", "Name: fastapi", "Name: peerd", *(f"Package: {name}" for name in debian)} <= lines
     assert not {"Package: apt", "Name: aiohttp"} & lines
 
