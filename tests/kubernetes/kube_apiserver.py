@@ -5,6 +5,7 @@ The pod has the permissions in docs/chart.md.
 
 import json
 import ssl
+import urllib.error
 import urllib.request
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -115,6 +116,9 @@ class KubeApiserver:
             )
             with urllib.request.urlopen(request, context=self._tls, timeout=5) as reply:
                 return reply.status == 200
+        except urllib.error.HTTPError as error:
+            error.close()
+            return False
         except OSError:
             return False
 
