@@ -69,12 +69,14 @@ class UpstreamResponse:
         headers: the response's headers, whose names are case-insensitive.
         body: None if the caller did not ask for the body, or if the body is longer than the caller's limit.
         lacked_login: whether the node's credential provider had no current password for the request.
+        is_from_memory: whether it repeats an earlier challenge. It then says nothing about upstream's health.
     """
 
     status: int
     headers: Mapping[str, str] = field(repr=False)
     body: bytes | None = field(default=None, repr=False)
     lacked_login: bool = False
+    is_from_memory: bool = False
 
 
 Send = Callable[[Hop], Awaitable[UpstreamResponse]]

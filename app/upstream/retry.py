@@ -314,6 +314,8 @@ class RetryBudget:
             if _has_timed_out(error) or not self._may_retry(started):
                 raise
         else:
+            if response.is_from_memory:
+                return response
             if response.status == 429:
                 self._limited.add(hop.quota)
                 breakers.limited(hop.quota, retry_after_seconds(response.headers))

@@ -9,6 +9,7 @@ import pytest
 from app.content.location import Login, ManifestInRegistry
 from app.content.pull_token import PullToken
 from app.errors import LoginWanted, PeerdError, UpstreamDenied, UpstreamDown
+from app.upstream.lookup_progress import LookupProgress, follow
 from tests.support.ports import free_port
 from tests.upstream.conversation import Asked, Wire, response
 from tests.upstream.registry import Registry, TokenServer, basic, blob, manifest
@@ -52,6 +53,17 @@ async def test_challenge_is_remembered_for_a_minute(with_tokens, time) -> None:
         time.now += pause
     expected = [None, "Bearer token-1", "Bearer token-2", None, "Bearer token-3"]
     assert [one.authorization for one in store.asked] == expected
+
+
+async def test_remembered_challenge_is_no_sign_of_life(with_tokens, time) -> None:
+    """Otherwise each new pull would restart the wait for a registry that hangs."""
+    source, _, _ = await with_tokens(TokenServer(), Registry(accepts=TOKENS))
+    follow(progress := LookupProgress(time))
+    for _ in range(2):
+        with pytest.raises(LoginWanted):
+            await source.manifest_stat(BEFORE_LOGIN, client_only=True)
+        time.now += 10
+    assert progress.responded_at == 0
 
 
 async def test_challenge_is_forgotten_if_its_token_server_is_down(with_tokens) -> None:

@@ -275,7 +275,7 @@ class Tokens:
             if is_bare and not scope.url.headers:
                 self._challenges.pop(key, None)
                 if response.status == 401:
-                    self._challenges[key] = replace(response, body=None)
+                    self._challenges[key] = replace(response, body=None, is_from_memory=True)
             if response.status == 404 and scope.client_credential is None and not scope.client_only:
                 # The 404 may hide that the token was issued without access, which the node may have gained since.
                 self._logins.pop(self.key(scope), None)
