@@ -13,6 +13,7 @@ from app.content.digest import Digest
 from app.content.manifest_document import INDEX_TYPES, BlobDescriptor, NotAnImage
 from app.content.reference import ImageReference
 from app.errors import ContentChanged, PeerdError, Unobtainable
+from app.paths import exists, is_file
 
 STANDARD_OUTPUT = Path("/dev/stdout")
 _REF_NAME = "org.opencontainers.image.ref.name"
@@ -65,7 +66,7 @@ def sink_for(path: Path) -> Iterator[BinaryIO]:
     """
     if path == STANDARD_OUTPUT and sys.__stdout__ is None:  # Descriptor 1 may belong to another file by now.
         raise WriteFailed("standard output is closed")
-    if path == STANDARD_OUTPUT or (path.exists() and not path.is_file()):
+    if path == STANDARD_OUTPUT or (exists(path) and not is_file(path)):
         with _StreamSink(path) as stream:
             yield stream
     else:
@@ -99,7 +100,7 @@ class OciLayout:
         self._path = path
         path.mkdir(parents=True, exist_ok=True)
         marker = path / "oci-layout"
-        if not marker.exists() and any(path.iterdir()):
+        if not exists(marker) and any(path.iterdir()):
             raise NotAnImage(f"{path} contains other files and is not an OCI layout; use an empty directory")
         marker.write_text('{"imageLayoutVersion": "1.0.0"}')
 
@@ -116,7 +117,7 @@ class OciLayout:
         """
         entry = part.to_json()
         index = self._path / "index.json"
-        entries = json.loads(index.read_bytes()).get("manifests", []) if index.exists() else []
+        entries = json.loads(index.read_bytes()).get("manifests", []) if exists(index) else []
         if reference.tag:
             entry["annotations"] = {_REF_NAME: reference.tag}
             others = [other for other in entries if other.get("annotations", {}).get(_REF_NAME) != reference.tag]

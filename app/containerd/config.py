@@ -36,6 +36,7 @@ from google.protobuf.empty_pb2 import Empty
 from app.containerd._pb import introspection_pb2, version_pb2
 from app.containerd.rpc import CHANNEL_OPTIONS, reason_of, stub
 from app.errors import PeerdError
+from app.paths import exists
 from app.settings import distributions
 
 _TIMEOUT_SECONDS = 5.0
@@ -323,7 +324,7 @@ def find_content_dir(path: Path, socket: Path, running: ContainerdVersion | None
 def is_missing(path: Path) -> bool:
     """Return whether `path` certainly does not exist. False if this process may not open its folder."""
     try:
-        return not path.exists()
+        return not exists(path)
     except PermissionError:
         return False
 

@@ -37,6 +37,7 @@ from app.containerd.mirrors import (
 )
 from app.containerd.mirrors.lookup import DEFAULT
 from app.doctor.finding import Finding, Severity, failed, ok, warning
+from app.paths import exists
 from app.settings import Settings
 
 # The HTTP client is slow to load, and a new node waits for `peerd hosts install`.
@@ -379,7 +380,7 @@ def _observe_mirror(
         if entry is None:
             return MirrorFileFacts(name, file, None, is_writable=is_writable)
         file = entry / "hosts.toml"
-        text = file.read_bytes().decode() if file.exists() else None
+        text = file.read_bytes().decode() if exists(file) else None
         if text and text.startswith("\ufeff") and running is not None and running.major >= 2:
             raise HostsTomlRefused("it begins with a byte-order mark, so containerd 2 ignores it")
         hosts = tuple(hosts_toml.hosts(text)) if text is not None else None

@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Any
 
 from app.cache.layout import read_whole, sealed, write_whole
+from app.paths import exists
 
 Document = dict[str, Any]
 
@@ -98,7 +99,7 @@ class Documents:
     def create_empty(self, path: Path) -> None:
         """Create an empty file, unless the file exists."""
         with self.attempt():
-            if not path.exists():
+            if not exists(path):
                 path.parent.mkdir(exist_ok=True)
                 path.touch()
 

@@ -8,6 +8,7 @@ from app.cache.ownership import CacheRefused, owned
 from app.migrations import access_facts, age_marks, file_headers, first_format, kept_copies, url_labels
 from app.migrations.documents import Documents
 from app.migrations.kept_copies import ReadGoals
+from app.paths import exists
 
 log = logging.getLogger(__name__)
 
@@ -44,7 +45,7 @@ def migrate(layout: Layout, read_goals: ReadGoals) -> dict[Path, str]:
         documents.create_empty(layout.root / f"{_PREFIX}{FORMAT}")
         age_marks.prevent(layout, documents)
         finished = _mark_of_finished_run(layout)
-        if not finished.exists():
+        if not exists(finished):
             first_format.delete(layout)
             file_headers.join_in_names(layout, documents)
             file_headers.join_in_kept_copies(layout, documents)

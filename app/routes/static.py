@@ -7,6 +7,8 @@ from starlette.exceptions import HTTPException
 from starlette.requests import Request
 from starlette.responses import FileResponse, Response
 
+from app.paths import is_file
+
 APP = Path(__file__).parent.parent
 
 _MEDIA_TYPES = {".css": "text/css", ".js": "text/javascript", ".png": "image/png", ".svg": "image/svg+xml"}
@@ -25,7 +27,7 @@ class Site:
         self._page = page
         self._policy = policy
         self._headers = headers
-        found = (path for path in page.parent.rglob("*") if path.is_file() and path != page)
+        found = (path for path in page.parent.rglob("*") if is_file(path) and path != page)
         self._files = {path.name: path for path in found if path.name not in _NOT_SERVED}
 
     async def page(self, _request: Request) -> Response:

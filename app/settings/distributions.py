@@ -4,6 +4,8 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, Final
 
+from app.paths import exists
+
 USUAL_SOCKET: Final = "/run/containerd/containerd.sock"
 USUAL_CONFIG: Final = "/etc/containerd/config.toml"
 USUAL_ROOT: Final = "/var/lib/containerd"
@@ -62,6 +64,6 @@ def _exists(config: str) -> bool:
     open.
     """
     try:
-        return Path(config).exists()
+        return exists(Path(config))
     except PermissionError:
         return True

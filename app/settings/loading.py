@@ -18,6 +18,7 @@ from pydantic_core import ErrorDetails
 from yaml.reader import ReaderError
 
 from app.errors import PeerdError
+from app.paths import is_file
 from app.settings.options import Settings
 from app.settings.values import FILES_ARE_ELSEWHERE, Address, Notation
 
@@ -182,7 +183,7 @@ def _notation_in(annotation: object) -> Notation | None:
 def _given(command_line: Mapping[str, object], environ: Mapping[str, str]) -> dict[str, RawValue]:
     config = command_line.get("config") or environ.get(f"{ENVIRONMENT_PREFIX}CONFIG")
     given = _from_file(Path(str(config))) if config else {}
-    if config and Path(str(config)).is_file():  # A pipe cannot be read again.
+    if config and is_file(Path(str(config))):  # A pipe cannot be read again.
         given.setdefault("keep_file", RawValue(config, "--config"))
     return given | _given_directly(command_line, environ)
 

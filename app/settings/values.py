@@ -19,6 +19,7 @@ import durationpy
 from pydantic import AfterValidator, BeforeValidator, ValidationInfo
 
 from app import docker_hub
+from app.paths import exists, is_file
 
 
 @dataclass(frozen=True, slots=True)
@@ -428,8 +429,8 @@ def _existing(path: Path, validation: ValidationInfo) -> Path:
     if validation.context is FILES_ARE_ELSEWHERE:
         return path
     try:
-        if not path.is_file():
-            raise ValueError("does not exist" if not path.exists() else "is not a file")
+        if not is_file(path):
+            raise ValueError("does not exist" if not exists(path) else "is not a file")
     except OSError as error:
         raise ValueError(f"cannot be read: {error.strerror}") from error
     return path

@@ -9,6 +9,7 @@ import click
 from app.cli.authority import Credentials, IpAddress, issue, new_authority, trusted_certificates, write_files
 from app.cli.options import ExampleCommand, parsed_by
 from app.errors import BadRequest
+from app.paths import exists
 from app.settings.values import parse_node_name
 
 _DIRECTORY = click.Path(path_type=Path, file_okay=False)
@@ -45,7 +46,7 @@ def command() -> None:
 def init(*, out: Path, days: int, force: bool) -> None:
     """Create a CA for a cluster: ca.crt, and ca.key, which only its owner can read."""
     certificate, key = out / "ca.crt", out / "ca.key"
-    if existing := [path for path in (certificate, key) if path.exists() and not force]:
+    if existing := [path for path in (certificate, key) if exists(path) and not force]:
         raise BadRequest(
             f"{existing[0]} already exists; --force replaces it, which invalidates all certificates of the old CA"
         )

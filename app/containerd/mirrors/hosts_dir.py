@@ -56,6 +56,7 @@ from app.containerd.mirrors.lookup import (
     unlink_joined_paths,
 )
 from app.errors import PeerdError
+from app.paths import exists, is_dir, is_file
 
 _FOLDER_MODE = 0o755
 _FILE_MODE = 0o644
@@ -129,7 +130,7 @@ class HostsDir:
             HostsDirRefused: the file is invalid, peerd cannot be added to it, or a file operation has failed.
         """
         with self._reporting(registry.text):
-            if not self.path.exists():
+            if not exists(self.path):
                 self.path.mkdir(_FOLDER_MODE, parents=True)
                 _write(self.path / MADE_BY_PEERD, "")
             with self._locked():
@@ -154,7 +155,7 @@ class HostsDir:
 
         The original is restored byte for byte. If the file was edited since, only peerd's block is removed.
         """
-        if not self.path.exists():
+        if not exists(self.path):
             return Outcome.NOT_INSTALLED
         with self._reporting(names[0]), self._locked():
             managed_list.release(self.path, names)
@@ -195,7 +196,7 @@ class HostsDir:
         found = []
         with self._reporting("all registries"):
             for folder in self._folders():
-                if (folder / FILE).is_file():
+                if is_file(folder / FILE):
                     text = _lossy_text(folder / FILE)
                     found.append(MirrorFile(folder.name, text, hosts_toml.is_installed(text)))
         return found
@@ -225,7 +226,7 @@ class HostsDir:
     def names_other_node(self, registry: RegistryName, mirror_url: str) -> bool:
         """Return whether the registry's file has peerd's entries, but with another URL. For `only` of `install`."""
         folder = self.folder(registry)
-        text = _read(folder / FILE) if folder is not None and (folder / FILE).exists() else ""
+        text = _read(folder / FILE) if folder is not None and exists(folder / FILE) else ""
         return hosts_toml.is_installed(text) and mirror_url not in hosts_toml.hosts(text)
 
     def _write_certificate(self, host: str) -> bool:
@@ -236,7 +237,7 @@ class HostsDir:
             _write(key, new_key(host), mode=_KEY_MODE)
             if (certificate := certificate_in(key)) is None:
                 raise NoKey(f"OpenSSL cannot load the new key in {key}")
-        if ca.exists() and _lossy_text(ca) == certificate:
+        if exists(ca) and _lossy_text(ca) == certificate:
             return False
         _write(ca, certificate)
         return True
@@ -244,7 +245,7 @@ class HostsDir:
     def _is_named(self, host: str) -> bool:
         """Return whether a `hosts.toml` names the CA for `host`, inside or outside of peerd's block."""
         files = (folder / FILE for folder in self._folders())
-        return any(file.is_file() and CA_FILE.format(host=host) in _lossy_text(file) for file in files)
+        return any(is_file(file) and CA_FILE.format(host=host) in _lossy_text(file) for file in files)
 
     def _unused_certificates(self) -> list[str]:
         """Return the hosts that have a CA or a key in the folder, although no `hosts.toml` names that CA.
@@ -252,7 +253,7 @@ class HostsDir:
         The result is empty while one of peerd's files is not UTF-8, because it may name a CA once it is corrected.
         """
         changed = [folder / FILE for folder in self._folders() if _record_of(folder) is not None]
-        if any(file.is_file() and "\N{REPLACEMENT CHARACTER}" in _lossy_text(file) for file in changed):
+        if any(is_file(file) and "\N{REPLACEMENT CHARACTER}" in _lossy_text(file) for file in changed):
             return []
         hosts = set()
         for name in (CA_FILE, KEY_FILE):
@@ -298,7 +299,7 @@ class HostsDir:
     def _hidden_settings(self, registry: RegistryName) -> HostSettings:
         """Return the settings that containerd would use for a registry if peerd had made no folder for it."""
         default = self.path / DEFAULT
-        if registry.text != DEFAULT and default.is_dir() and not _is_made_by_peerd(default):
+        if registry.text != DEFAULT and is_dir(default) and not _is_made_by_peerd(default):
             return settings_in(default, f"../{DEFAULT}/")
         entry = entry_of(registry, self.later)
         return settings_in(entry, f"{entry}/") if entry is not None else HostSettings()
@@ -309,7 +310,7 @@ class HostsDir:
         The `hosts.toml` in such a folder must not name a registry, or the other registries' requests would go there
         too.
         """
-        names = [entry for entry in self.path.iterdir() if entry.exists() and entry.samefile(folder)]
+        names = [entry for entry in self.path.iterdir() if exists(entry) and entry.samefile(folder)]
         return len(names) > 1
 
     def _folders(self) -> list[Path]:
@@ -317,23 +318,23 @@ class HostsDir:
 
         Raises OSError if `path` is not a folder, or cannot be opened.
         """
-        if not self.path.exists():
+        if not exists(self.path):
             return []
-        return sorted(path for path in self.path.iterdir() if path.is_dir() and not path.name.startswith("."))
+        return sorted(path for path in self.path.iterdir() if is_dir(path) and not path.name.startswith("."))
 
     def _existing_folder(self, names: tuple[str, ...]) -> Path | None:
-        return next((path for name in names if (path := self.path / name).exists()), None)
+        return next((path for name in names if exists(path := self.path / name)), None)
 
     def _restore(self, folder: Path) -> Outcome:
         file = folder / FILE
         record = _record_of(folder)
         if record is None:
-            if not file.is_file() or not hosts_toml.is_installed(text := _read(file)):
+            if not is_file(file) or not hosts_toml.is_installed(text := _read(file)):
                 return Outcome.NOT_INSTALLED
             _write(file, hosts_toml.remove(text), like=file)
             return Outcome.BLOCK_REMOVED
         before = folder / record
-        if file.exists() and _is_edited(file, before):
+        if exists(file) and _is_edited(file, before):
             is_marked = hosts_toml.is_installed(text := _read(file))
             if is_marked:
                 _write(file, hosts_toml.remove(text), like=file)
@@ -357,10 +358,10 @@ class HostsDir:
     def _remove_leftovers(self, folder: Path | None) -> None:
         """Remove temporary files that a crash left behind. containerd never reads them."""
         for parent in (self.path, folder):
-            if parent is not None and (parent / NEW_FILE).exists():  # On a read-only disk, unlink(2) always fails.
+            if parent is not None and exists(parent / NEW_FILE):  # On a read-only disk, unlink(2) always fails.
                 (parent / NEW_FILE).unlink()
         for name in (NEW_FOLDER, OLD_FOLDER):
-            if (self.path / name).exists():
+            if exists(self.path / name):
                 shutil.rmtree(self.path / name)
 
     @contextlib.contextmanager
@@ -390,7 +391,7 @@ def _is_made_by_peerd(folder: Path) -> bool:
     """Return whether peerd has created the folder, and its `hosts.toml` was not edited since."""
     record = folder / Before.NO_FOLDER
     file = folder / FILE
-    return record.exists() and file.exists() and not _is_edited(file, record)
+    return exists(record) and exists(file) and not _is_edited(file, record)
 
 
 def _is_edited(file: Path, before: Path) -> bool:
@@ -413,9 +414,9 @@ def _install_file(folder: Path, mirror: Mirror, hidden: HostSettings | None) -> 
     folder did not exist. Otherwise `hidden` is None.
     """
     file = folder / FILE
-    if file.is_symlink() and not file.exists():
+    if file.is_symlink() and not exists(file):
         raise HostsTomlRefused(f"it is a symbolic link to {file.readlink()}, which does not exist")
-    current = _read(file) if file.exists() else None
+    current = _read(file) if exists(file) else None
     record, base = _update_record(folder, current)
     # The file was not edited, but the settings that it hides may have been.
     is_outdated = hidden is not None and record is Before.NO_FOLDER and base != hidden.text
@@ -492,7 +493,7 @@ def _record_original(folder: Path, current: str | None) -> None:
 
 def _has_block(file: Path) -> bool:
     """Return whether a file contains the block of lines that peerd adds. The file need not be valid UTF-8."""
-    return file.is_file() and hosts_toml.is_installed(_lossy_text(file))
+    return is_file(file) and hosts_toml.is_installed(_lossy_text(file))
 
 
 def _lossy_text(file: Path) -> str:

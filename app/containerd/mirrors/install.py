@@ -10,6 +10,7 @@ from app.containerd.config import DEFAULT_MIRROR_FOLDERS, USUAL_MIRROR_FOLDER, C
 from app.containerd.mirrors import managed_list
 from app.containerd.mirrors.hosts_dir import HostsDir, HostsDirRefused, Outcome
 from app.containerd.mirrors.lookup import DEFAULT, RegistryName
+from app.paths import exists
 from app.settings import Settings
 from app.settings.values import MirroredRegistry
 
@@ -169,7 +170,7 @@ def _remove_unused_certificates(folder: HostsDir) -> list[MirrorResult]:
 
 def _has_host(folder: Path, url: str) -> bool:
     file = folder / "hosts.toml"
-    return file.exists() and f'"{url}"' in file.read_text(errors="replace")
+    return exists(file) and f'"{url}"' in file.read_text(errors="replace")
 
 
 def _result_of(name: str, change: Callable[[], Outcome]) -> MirrorResult:

@@ -26,6 +26,7 @@ from typing import Any, Self
 from app import docker_hub
 from app.containerd.mirrors import hosts_toml
 from app.containerd.mirrors.hosts_toml import HostsTomlRefused
+from app.paths import exists, is_dir
 from app.settings.values import JoinTarget, parse_registry_name
 
 FILE = "hosts.toml"
@@ -109,7 +110,7 @@ def entry_of(registry: RegistryName, roots: Iterable[Path]) -> Path | None:
     The result is either the registry's own folder or a `_default` folder.
     """
     names = registry.folders if registry.text == DEFAULT else (*registry.folders, DEFAULT)
-    return next((path for root in roots for name in names if (path := root / name).exists()), None)
+    return next((path for root in roots for name in names if exists(path := root / name)), None)
 
 
 def unused_files(entry: Path, later: Path) -> list[str]:
@@ -119,7 +120,7 @@ def unused_files(entry: Path, later: Path) -> list[str]:
     its settings or, for a certificate file, refers to it. Raises HostsTomlRefused.
     """
     file = entry / FILE
-    settings = hosts_toml.parse(hosts_toml.rebase(file.read_bytes().decode(), f"{entry}/")) if file.exists() else {}
+    settings = hosts_toml.parse(hosts_toml.rebase(file.read_bytes().decode(), f"{entry}/")) if exists(file) else {}
     hidden = settings_in(later, f"{later}/")
     expected = hosts_toml.parse(hidden.text)
     hosts = expected.pop("host", {})
@@ -138,9 +139,9 @@ def _flattened(paths: Any) -> list[str]:
 
 def entries(root: Path) -> list[RegistryName]:
     """Return the registries that have a folder in `root`."""
-    if not root.is_dir():
+    if not is_dir(root):
         return []
-    folders = sorted(path.name for path in root.iterdir() if path.is_dir())
+    folders = sorted(path.name for path in root.iterdir() if is_dir(path))
     return [registry for name in folders if (registry := RegistryName.of_folder(name)) is not None]
 
 
@@ -150,7 +151,7 @@ def settings_in(folder: Path, prefix: str) -> HostSettings:
     Raises HostsTomlRefused if the folder's `hosts.toml` is invalid.
     """
     file = folder / FILE
-    text = hosts_toml.remove(file.read_bytes().decode()) if file.exists() else ""
+    text = hosts_toml.remove(file.read_bytes().decode()) if exists(file) else ""
     try:
         found = HostSettings() if hosts_toml.has_hosts(text) else certificates_in(folder, prefix)
         return replace(found, text=hosts_toml.rebase(text, prefix))
@@ -164,7 +165,7 @@ def certificates_in(folder: Path, prefix: str) -> HostSettings:
     `*.crt` files are certificate authorities. `*.cert` files are client certificates, whose key is in the `.key` file
     of the same name or in the same file. `prefix` is added to each file name.
     """
-    names = sorted(entry.name for entry in folder.iterdir() if not entry.is_dir()) if folder.is_dir() else []
+    names = sorted(entry.name for entry in folder.iterdir() if not is_dir(entry)) if is_dir(folder) else []
     client = []
     for name in names:
         if name.endswith(".cert"):

@@ -15,6 +15,7 @@ from pathlib import Path
 
 from app.containerd.formats import MANAGED_LIST, NEW_MANAGED_LIST
 from app.containerd.mirrors.lookup import RegistryName
+from app.paths import exists
 
 _BYTES_MAX = 1 << 20
 
@@ -63,7 +64,7 @@ class ManagedList:
 def registries(folder: Path) -> list[RegistryName]:
     """Return the registries whose files a node maintains in `folder`. Empty if the folder has no list."""
     file = folder / MANAGED_LIST
-    return _decoded(file.read_bytes()) if file.exists() else []
+    return _decoded(file.read_bytes()) if exists(file) else []
 
 
 def release(folder: Path, names: Iterable[str]) -> None:

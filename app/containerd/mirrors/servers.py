@@ -22,6 +22,7 @@ from app.containerd.formats import CA_FILE
 from app.containerd.mirrors import hosts_toml
 from app.containerd.mirrors.hosts_toml import HostsTomlRefused, listed, lower_keys
 from app.containerd.mirrors.lookup import FILE, RegistryName, certificates_in, entry_of
+from app.paths import exists
 from app.settings.registry_hosts import RegistryHost, RegistryHosts, RegistryTls
 from app.settings.values import Address, JoinTarget
 
@@ -39,7 +40,7 @@ def registry_hosts(roots: Iterable[Path], registry: str, node: Address) -> Regis
     """
     try:
         folder = entry_of(RegistryName(registry), roots)
-        if folder is None or not (file := folder / FILE).exists():
+        if folder is None or not exists(file := folder / FILE):
             return RegistryHosts()
         *mirrors, server = _hosts(hosts_toml.remove(text := file.read_bytes().decode()))
         # An administrator may have added this node by hand. containerd has then tried the hosts before it already.
@@ -197,7 +198,7 @@ def _servers_in(folder: Path) -> list[_Server]:
     """Return the servers of a registry's folder in containerd's order. Raises OSError."""
     file = folder / FILE
     try:
-        document = hosts_toml.parse(file.read_bytes().decode() if file.exists() else "")
+        document = hosts_toml.parse(file.read_bytes().decode() if exists(file) else "")
         hosts = document.get("host", {}).items()
         servers = [(url, _settings(_checked(url, table, dict), folder)) for url, table in hosts]
         servers.append((_checked("server", lower_keys(document).get("server", ""), str), _settings(document, folder)))

@@ -19,6 +19,7 @@ from app.containerd.mirrors.hosts_dir import HostsDir, HostsDirRefused, Outcome
 from app.containerd.mirrors.install import MirrorResult, install_mirrors, manage_mirrors, mirror_folder, mirror_url
 from app.containerd.mirrors.lookup import DEFAULT, RegistryName
 from app.containerd.mirrors.managed_list import ManagedList
+from app.paths import is_dir
 from app.settings import Settings
 
 log = logging.getLogger(__name__)
@@ -201,7 +202,7 @@ class MirrorWatcher:
         paths = [self._settings.containerd_config, self._settings.containerd_socket]
         for root in (self._folder.path, *self._folder.later):
             with suppress(OSError):
-                for entry in filter(Path.is_dir, root.iterdir()):
+                for entry in filter(is_dir, root.iterdir()):
                     paths += (entry, *entry.iterdir())
         return frozenset(_stamped(paths))
 

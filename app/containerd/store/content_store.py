@@ -49,6 +49,7 @@ from app.content.manifest_document import BlobDescriptor, children
 from app.content.names import Name, Resolution
 from app.content.source import Content, Sink, Stat
 from app.errors import SourceUnavailable
+from app.paths import exists
 from app.settings import Settings
 
 _log = logging.getLogger(__name__)
@@ -263,7 +264,7 @@ class ContainerdStore:
 
     def withdraw_deleted(self, digest: Digest) -> None:
         """Stop sharing a blob if its file was deleted. Blocks while it looks for the file."""
-        if self.shared(digest) is not None and (path := self._path(digest)) is not None and not path.exists():
+        if self.shared(digest) is not None and (path := self._path(digest)) is not None and not exists(path):
             self._lose(digest, f"containerd's file of {digest} was deleted")
 
     async def fetch(self, digest: Digest, span: ByteRange, sink: Sink) -> None:

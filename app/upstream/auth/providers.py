@@ -27,6 +27,7 @@ from typing import Self
 from cachetools import TLRUCache, TTLCache
 
 from app.concurrency.tasks import Tasks
+from app.paths import is_dir, is_file
 from app.upstream.auth.credentials import Credential
 from app.upstream.auth.programs import ProgramFailed, output_of
 from app.upstream.auth.provider_protocol import (
@@ -302,9 +303,7 @@ def usable_providers(path: Path) -> list[Provider]:
     configuration is unreadable or invalid, or if no provider remains.
     """
     try:
-        files = (
-            [one for one in path.iterdir() if one.suffix in _SUFFIXES and one.is_file()] if path.is_dir() else [path]
-        )
+        files = [one for one in path.iterdir() if one.suffix in _SUFFIXES and is_file(one)] if is_dir(path) else [path]
         providers = [provider for file in sorted(files) for provider in _read(file).providers]
     except OSError as error:
         raise ValueError(f"{error.filename or path} cannot be read: {error.strerror}") from None

@@ -20,6 +20,7 @@ from cachetools import LRUCache
 
 from app.concurrency.reloading import Reloading
 from app.http1 import TlsSocket
+from app.paths import is_file
 from app.settings.registry_hosts import RegistryTls
 from app.upstream.policy.url import Origin, RegistryAt
 
@@ -202,7 +203,7 @@ def _in_system_folders() -> list[str | bytes]:
     found: set[str | bytes] = set()
     with suppress(OSError):
         files = Path(paths.capath).iterdir() if paths.capath else ()
-        found.update(one for file in files if file.is_file() for one in certificates_of(file))
+        found.update(one for file in files if is_file(file) for one in certificates_of(file))
     return list(found.difference(certificates_of(Path(paths.cafile)) if paths.cafile else ()))
 
 

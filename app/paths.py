@@ -1,0 +1,35 @@
+"""Tests for files that tell a missing file from one that cannot be examined.
+
+The methods of `Path` return False for any error. peerd would then overwrite a file that a failing disk hides, or report
+that it is not installed in a folder that it may not open. These functions raise OSError instead.
+"""
+
+import errno
+import stat
+from pathlib import Path
+
+
+def exists(path: Path) -> bool:
+    """Return whether `path` exists. A symbolic link exists only if its target does."""
+    return _mode(path) is not None
+
+
+def is_file(path: Path) -> bool:
+    """Return whether `path` is a regular file, or a link to one."""
+    return stat.S_ISREG(_mode(path) or 0)
+
+
+def is_dir(path: Path) -> bool:
+    """Return whether `path` is a folder, or a link to one."""
+    return stat.S_ISDIR(_mode(path) or 0)
+
+
+def _mode(path: Path) -> int | None:
+    try:
+        return path.stat().st_mode
+    except ValueError:  # No file has a name with a null byte.
+        return None
+    except OSError as error:
+        if error.errno in (errno.ENOENT, errno.ENOTDIR, errno.ELOOP):
+            return None
+        raise
