@@ -596,6 +596,11 @@ EXAMPLES = {
         has_small_tables=True,
         tried_in=(HANGS,),
     ),
+    "secret-is-denied-on-another-node": _history(
+        _step("read", "a", "bob", CLOSED, then=4),
+        _step("outage", LOGINS_FAIL),
+        _step("read", "c", "bob", CLOSED, then=2),
+    ),
     **ABOUT_STARTS,
     **ABOUT_PARITY,
 }

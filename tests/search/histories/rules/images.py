@@ -242,7 +242,7 @@ class Images:
         return first_of(
             {
                 Limit.REFUSED: self.has_failed_login(machine, user, image.repository),
-                Limit.REFUSED_ELSEWHERE: self.is_refused_at_keepers(user, image.repository),
+                Limit.SPREAD_DENIAL: self.has_failed_login(None, user, image.repository),
                 Limit.REFUSED_PART: is_paged or (was_missing and upstream.is_down),
                 Limit.LOST_RECORD: not self.has_recorded(visit, image),
                 Limit.EVICTED: machine.disk != "roomy" or machine.is_cramped,
