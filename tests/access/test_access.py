@@ -205,8 +205,9 @@ def test_private_blob_is_not_served_by_a_public_name(
 
 
 def test_metrics_count_decisions_without_identities(nodes: list[Node], contents: dict[str, CachedContent]) -> None:
-    for client in 2 * ["a user", "no credential"]:
-        nodes[0].ask(contents["a private blob"].target, headers=headers_of(client))
+    for number, client in enumerate(2 * ["a user", "no credential"]):
+        # A node repeats its response to an identical request for a second, without a decision.
+        nodes[0].ask(contents["a private blob"].target, headers={**headers_of(client), "User-Agent": f"tool/{number}"})
     for answer in ("given", "refused"):
         for source in ("memory", "upstream"):
             assert nodes[0].metric("peerd_consents_total", answer=answer, source=source) > 0

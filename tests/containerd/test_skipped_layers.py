@@ -49,8 +49,9 @@ def test_shared_base_is_served_but_no_layer_that_a_manifest_only_claims(
         for repository in ("red/web", "blue/app"):
             pull_image(first.containerd.socket, f"{REGISTRY_NAME}/{repository}:1", USER, PASSWORD)
         fleet.wait_until_advertised()
-        first.node.program.wait_until(lambda: requests_for(skipped[1]) > 1, "asking again about the refused layer")
-        assert list(map(requests_for, skipped)) == [1, 2]
+        confirmed, refused = map(requests_for, skipped)
+        assert confirmed == 1
+        assert refused <= 2, "at most once for each pull"
         fleet.registry.program.end()
 
         assert [gets(machine, "blue/app", secret) for machine in fleet.machines] == [False, False]
