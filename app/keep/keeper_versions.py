@@ -91,10 +91,11 @@ class KeeperVersions:
         found = [SeenVersion(whole.version, whole.seen_at, whole.was_named)] if whole else []
         others = self.list.keepers(goal) - {advertisements.me}
         left = others & self._of_this_platform()
-        if not (found or left):
-            left = others
+        of_other_platforms = others - left
         asked = 0
         while asked < KEEPERS_ASKED_MAX:
+            if not (found or left):
+                left, of_other_platforms = of_other_platforms, frozenset()
             for one in found:  # Only nodes that advertise a version which is not known yet are worth asking.
                 left -= self.list.keepers(goal, one.version)
             if not left:
