@@ -276,7 +276,7 @@ class Images:
             machine = self._world.machines[given.node]
             is_refused = self.has_failed_login(machine, ROBOT, given.repository, until=(200, 404))
         else:
-            answers = self._upstream.answers_to(given.user, given.repository) if given.user else ()
+            answers = self._upstream.answers_to(given.user, given.repository)
             verdicts = (
                 one for one in answers if one.status == 401 or (one.status == 200 and "/manifests/" in one.path)
             )
