@@ -5,10 +5,11 @@ set -eu
 settings=$("$1" -m pip config list)
 shift
 
-# copy OPTION VARIABLE. As in pip, the environment overrides [install], and that overrides [global].
+# copy OPTION VARIABLE. As in pip, the environment overrides [install], and that overrides [global]. pip lists an option once for
+# each file that has it, and the last one counts.
 copy() {
     for section in global install :env:; do
-        value=$(printf '%s\n' "$settings" | sed -n "s/^$section\.$1='\(.*\)'$/\1/p")
+        value=$(printf '%s\n' "$settings" | sed -n "s/^$section\.$1='\(.*\)'$/\1/p" | tail --lines 1)
         [ -z "$value" ] || export "$2=$value"
     done
 }
