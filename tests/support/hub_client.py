@@ -38,7 +38,8 @@ class Client:
     @property
     def environment(self) -> dict[str, str]:
         """The environment variables of a program that loads models."""
-        environment = {**os.environ, "HF_HOME": str(self.home)}
+        # Python refuses a socket's timeout of years, which a machine may have set to mean "never".
+        environment = {**os.environ, "HF_HOME": str(self.home), "HF_HUB_ETAG_TIMEOUT": "300"}
         if self.endpoint is not None:
             # Without this machine's settings, to test the defaults that users get.
             environment = {name: value for name, value in os.environ.items() if not name.startswith("HF_")}
