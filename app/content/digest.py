@@ -3,7 +3,7 @@
 import hashlib
 import re
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Self
+from typing import TYPE_CHECKING, Self, cast
 
 from app.errors import BadRequest
 
@@ -57,7 +57,7 @@ class Digest:
 
     def hasher(self) -> _Hash:
         """Return a new hash object for this digest's algorithm."""
-        return hashlib.sha256() if self.algorithm == "sha256" else hashlib.sha512()
+        return cast("_Hash", hashlib.new(self.algorithm))
 
     def __str__(self) -> str:
         return f"{self.algorithm}:{self.hex}"
