@@ -141,9 +141,14 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 def pytest_configure(config: pytest.Config) -> None:
     config.addinivalue_line("markers", "internet: downloads a model, an image or packages from outside this machine")
-    # By default, hypothesis fails a test whose example takes 200 ms, as any can on a busy machine.
     hypothesis.settings.register_profile(
-        "busy", deadline=None, suppress_health_check=[hypothesis.HealthCheck.too_slow], max_examples=sized(40, soak=400)
+        "busy",
+        # If the variable CI is set, the parent would otherwise be a profile that ignores the seed.
+        parent=hypothesis.settings.get_profile("default"),
+        # By default, hypothesis fails a test whose example takes 200 ms, as any can on a busy machine.
+        deadline=None,
+        suppress_health_check=[hypothesis.HealthCheck.too_slow],
+        max_examples=sized(40, soak=400),
     )
     hypothesis.settings.load_profile("busy")
     # A script that starts tests in the background makes them and all their children ignore SIGINT.
