@@ -620,6 +620,16 @@ EXAMPLES = {
         _step("pull", "c", None, OPEN, then=1),
         _step("make_public", repository_of(OPEN)),
     ),
+    "check-for-pods-times-out": _history(
+        _step("delete", OTHER, then=0.5),
+        _step("list", "b", OPEN_INDEX, None, None, then=2),
+        _step("suspend", then=0.05),
+        pools="xyyy",
+        with_credential="a",
+        seed=639428882,
+        has_two_platforms=True,
+        tried_in=(PAGE,),
+    ),
     **ABOUT_STARTS,
     **ABOUT_PARITY,
 }

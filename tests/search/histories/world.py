@@ -423,6 +423,7 @@ class World:
     async def suspend(self) -> None:
         """Let a day pass."""
         await asyncio.gather(*self._clients.tasks)
+        self.ready.note_suspension()
         asyncio.get_running_loop().skip(SUSPENDED_SECONDS)
         self.unsettled_at = time.monotonic()
 

@@ -70,6 +70,12 @@ class Ready:
         self._has_nodes_grant: dict[tuple[Machine, Version], bool] = {}
         """Whether a keeper was accepted with the credential of the nodes, or could learn from one that was."""
         self._late_denial_at: float | None = None
+        self._timed_out: set[str] = set()
+        """The repositories for which a node was waiting when all machines were suspended."""
+
+    def note_suspension(self) -> None:
+        """The requests that nodes are sending now will time out."""
+        self._timed_out.update(filter(self._kept.in_flight, map(repository_of, self._upstream.pushed)))
 
     def note_late_denial(self) -> None:
         """A denial has reached a node in a delayed message."""
@@ -215,10 +221,11 @@ class Ready:
         return first_of({Limit.NEWER_NOT_FOR_PODS: is_image(version.tag) and any(map(_excludes_pods, newer))})
 
     def _may_have_failed_a_pod(self, version: Version) -> bool:
-        """Whether upstream has given a reason for a row's remark about pods. `Progress` requires that it ends."""
+        """Whether a keeper's request for pods can have failed, as its remark says. `Progress` requires that it ends."""
         upstream = self._upstream
         has_changed = upstream.pushed[version.tag] != [version] or not upstream.has(version)
-        return has_changed or version.repository in upstream.once_private or upstream.outage_at > -math.inf
+        has_failed = upstream.outage_at > -math.inf or version.repository in self._timed_out
+        return has_changed or has_failed or version.repository in upstream.once_private
 
     def for_pods(self, tag: str) -> dict[Machine, bool]:
         """For the nodes that call a public tag ready, and have room for two versions: whether also for pods."""
