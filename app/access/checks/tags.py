@@ -67,9 +67,10 @@ class ResolvedTag:
 class TagLookup(AtRegistry[ManifestInRegistry, Resolution]):
     """The lookup for a tag."""
 
-    def __init__(self, requests: Requests, tag: ManifestInRegistry) -> None:
+    def __init__(self, requests: Requests, tag: ManifestInRegistry, staleness: Staleness) -> None:
         super().__init__(requests.context, tag)
         self._requests = requests
+        self._staleness = staleness
 
     async def ask(self, identity: Identity, login: Login) -> ContentVersion[Resolution]:
         """Resolve the tag with `identity`. Raises if the request fails."""
@@ -94,11 +95,20 @@ class TagLookup(AtRegistry[ManifestInRegistry, Resolution]):
         of_node = next((error for identity, error in errors.items() if identity.is_node), None)
         if of_node is None or (client != ANONYMOUS and isinstance(of_node, UpstreamDenied)):
             return errors[client]
-        # The 404 may also be a denial, which must not keep a client from sending its own secret.
-        scope, authorizer = scope_of(self._location), self._context.authorizer
-        is_deletion = scope in authorizer.kept.scopes() or authorizer.facts.of(scope).is_member(THIS_NODE)
         may_log_in = self._location.can_log_in and isinstance(errors[client], UpstreamDenied)
-        return errors[client] if may_log_in and isinstance(of_node, ContentUnknown) and not is_deletion else of_node
+        if may_log_in and isinstance(of_node, ContentUnknown) and not self._takes_404_for_deletion():
+            return errors[client]
+        return of_node
+
+    def _takes_404_for_deletion(self) -> bool:
+        """Return whether the node credential's 404 counts for a client that has yet to log in.
+
+        The 404 may be a denial, so the client should first get the chance to send its own secret. Only as a last resort
+        does it get the kept image, or learn that the tag is gone, and only if nodes have had access to the repository.
+        """
+        scope, authorizer = scope_of(self._location), self._context.authorizer
+        had_access = bool(authorizer.kept.keepers(scope)) or authorizer.facts.of(scope).is_member(THIS_NODE)
+        return self._staleness.is_last_resort and had_access
 
 
 class Tags:
@@ -126,7 +136,7 @@ class Tags:
 
     async def _current(self, tag: ManifestInRegistry, staleness: Staleness) -> ResolvedTag:
         try:
-            return ResolvedTag(await self._ask(tag))
+            return ResolvedTag(await self._ask(tag, staleness))
         except ContentUnknown as error:
             if not staleness.is_last_resort or (kept := await self._kept(tag)) is None:
                 raise
@@ -137,12 +147,12 @@ class Tags:
                 return ResolvedTag(await self._newest(tag, kept), cause)
             raise NoUsableResponse(cause, is_outage=isinstance(cause, UpstreamDown)) from None
 
-    def _begin_pull(self, tag: ManifestInRegistry) -> tuple[AccessRequest[Resolution], TagLookup]:
+    def _begin_pull(self, tag: ManifestInRegistry, staleness: Staleness) -> tuple[AccessRequest[Resolution], TagLookup]:
         request = replace(in_repository(tag, Identity(tag.authorization)), begins_pull=True)
-        return request, TagLookup(self._requests, tag)
+        return request, TagLookup(self._requests, tag, staleness)
 
-    async def _ask(self, tag: ManifestInRegistry) -> Resolution:
-        request, lookup = self._begin_pull(tag)
+    async def _ask(self, tag: ManifestInRegistry, staleness: Staleness) -> Resolution:
+        request, lookup = self._begin_pull(tag, staleness)
         try:
             return (await self._authorizer.ask(await with_node_credential(request, lookup), lookup)).details
         except (PeerdError, NoUsableResponse) as failure:
@@ -171,7 +181,7 @@ class Tags:
             return Denied.IMPORT if is_imported else None
 
         async def serve(reason: PeerdError) -> ResolvedTag:
-            if await self._is_account_locked(tag):
+            if await self._is_account_locked(tag, staleness):
                 raise anew(reason)
             return ResolvedTag(known, reason)
 
@@ -180,9 +190,9 @@ class Tags:
         is_any_failure_enough = staleness is Staleness.ALWAYS or (kept is not None and tag.requester is Requester.POD)
         return Fallback(serve, SILENT_IMAGE_SECONDS, not is_any_failure_enough, is_reusable=False, is_kept=is_kept)
 
-    async def _is_account_locked(self, tag: ManifestInRegistry) -> bool:
+    async def _is_account_locked(self, tag: ManifestInRegistry, staleness: Staleness) -> bool:
         """Return whether only the client's login fails, while the node credential would get it the stale manifest."""
-        request, lookup = self._begin_pull(tag)
+        request, lookup = self._begin_pull(tag, staleness)
         if await lookup.node_identity() is None:
             return False
         return await self._authorizer.fallbacks.fails_for_account(request, lookup, request.client)

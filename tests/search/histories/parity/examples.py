@@ -326,6 +326,36 @@ EXAMPLES = {
         OUTAGE,
         _step("download", "a", None, FILE),
     ),
+    **{
+        f"listed-image-is-hidden-from-the-node-credential{ending}": replace(
+            _history(
+                _step("make_private", FREE),
+                _step("list", ALL, MISTAKE, None, 1, then=9),
+                _start("a", "alice", MISTAKE),
+                with_credential="a",
+                has_tokens=False,
+                is_air_gapped=bool(ending),
+            ),
+            refusal=404,
+        )
+        for ending in ("", "-in-an-air-gap")
+    },
+    "kept-image-is-hidden-from-the-node-credential": replace(
+        _history(
+            _step("list", ALL, MISTAKE, None, 1, then=9),
+            _step("make_private", FREE, then=32),
+            _start("a", "alice", MISTAKE),
+            with_credential="a",
+            has_tokens=False,
+        ),
+        refusal=404,
+    ),
+    "node-credential-gets-no-challenge": _history(
+        _step("expire", "ann"),
+        _step("resolve", "a", "ann", f"{GROUP}:1", "local"),
+        with_credential="a",
+        has_tokens=False,
+    ),
     "file-and-model-change": _history(
         *(_step("download", ALL, None, tag) for tag in (FILE, MODEL)),
         _step("push", FILE),

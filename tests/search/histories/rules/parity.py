@@ -374,7 +374,9 @@ class Parity:
             self.check_part(visit, scope, image.id, began)
             return
         has_robot = visit.machine.has_credential and not visit.is_at_pod_listener
-        rights = [upstream.rights_of(one, scope) for one in (visit.user, *([ROBOT] if has_robot else []))]
+        # Like containerd, a node sends its password only after a challenge, which a public tag does not get.
+        of_node = [ROBOT] if upstream.has_tokens else [ROBOT, None]
+        rights = [upstream.rights_of(one, scope) for one in (visit.user, *(of_node if has_robot else []))]
         named = [upstream.tagged(tag, one, node) for one in rights if one.is_allowed]
         if image not in named or image.id in upstream.blocked:
             raise Violation(10, f"{what}, but without peerd {named[:1]}")
