@@ -62,16 +62,20 @@ class CheckCache:
         return self._key(repository.identity, identity)
 
     def get(self, request: AccessRequest[Any], identity: Identity, seconds: float = math.inf) -> CheckResult | None:
-        """Return the result of the last access check, unless it is `seconds` old, or a later refusal has ended it."""
+        """Return the result of the last access check, unless it is `seconds` old, or upstream has changed its verdict.
+
+        A later refusal ends an authorization, and a later manifest of the repository ends a refusal.
+        """
         requested_at, result = self._table(request).get(self.request(request, identity), (-math.inf, None))
         if isinstance(result, Authorized) and self._is_ended(request, identity, requested_at):
+            return None
+        if isinstance(result, PeerdError) and requested_at < self._last_allowed(request, identity):
             return None
         return result if self.clock() - requested_at < seconds else None
 
     def is_fresh(self, request: AccessRequest[Any], identity: Identity, seconds: float) -> bool:
         """Return whether the registry has given an identity a manifest of the repository within `seconds`."""
-        key = self.pull(request.scope, identity), request.location.requester
-        allowed_at = self._allowed_at.get(key, -math.inf)
+        allowed_at = self._last_allowed(request, identity)
         return self.clock() - allowed_at < seconds and not self._is_ended(request, identity, allowed_at)
 
     def is_just_refused(self, request: AccessRequest[Any], identity: Identity, seconds: float) -> bool:
@@ -91,6 +95,9 @@ class CheckCache:
         """End all authorizations that are cached so far for an identity in the scopes of a request."""
         for scope in request.scopes:
             self._refused_at[self.pull(scope, identity)] = self.clock()
+
+    def _last_allowed(self, request: AccessRequest[Any], identity: Identity) -> float:
+        return self._allowed_at.get((self.pull(request.scope, identity), request.location.requester), -math.inf)
 
     def _is_ended(self, request: AccessRequest[Any], identity: Identity, at: float) -> bool:
         return any(at < self._refused_at.get(self.pull(scope, identity), -math.inf) for scope in request.scopes)

@@ -356,6 +356,16 @@ EXAMPLES = {
         with_credential="a",
         has_tokens=False,
     ),
+    "access-is-granted-directly-after-a-404": replace(
+        _history(
+            _step("revoke", "ann", then=2),
+            _step("read", "a", "ann", PRIVATE, RED, "local"),
+            _step("grant", "ann"),
+            _start("a", "ann", PRIVATE),
+            has_tokens=False,
+        ),
+        refusal=404,
+    ),
     "file-and-model-change": _history(
         *(_step("download", ALL, None, tag) for tag in (FILE, MODEL)),
         _step("push", FILE),
