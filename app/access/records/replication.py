@@ -27,6 +27,9 @@ KEEPERS_ASKED_MAX = 3
 """With how many keepers a node exchanges facts. All nodes choose them in the same order, so the same few keepers
 receive the results of all access checks."""
 
+FURTHER_KEEPERS_MAX = 8
+"""How many more keepers are asked about a page if the first cannot tell. Those may have just given up their copies."""
+
 DENIAL_SECONDS = 1.0
 """How long at most a node waits for others to receive a denial, before it responds to the denied client. The node waits
 because it may be removed from the cluster right after its response, and the denial would then be lost."""
@@ -216,11 +219,13 @@ class Replication:
 
         If no keeper can tell, the result is None, unless this node is to keep the content with the same credential.
         """
-        checks = [self._peers.gets_page(name, scope) for name in self.keepers(scope)]
-        if self.is_keeper(scope):
-            checks.append(self.gets_page(scope))
-        found = [one for one in await asyncio.gather(*checks) if one is not None]
-        return all(found) if found else await self._kept.keeps_with(scope, identity) or None
+        first = [*self.keepers(scope), *([self._me] if self.is_keeper(scope) else [])]
+        further = [name for name in self._kept.keepers(scope) if name not in first][:FURTHER_KEEPERS_MAX]
+        for names in (first, further):
+            checks = (self.gets_page(scope) if one == self._me else self._peers.gets_page(one, scope) for one in names)
+            if found := [one for one in await asyncio.gather(*checks) if one is not None]:
+                return all(found)
+        return await self._kept.keeps_with(scope, identity) or None
 
     async def gets_page(self, scope: Name) -> bool | None:
         """Return whether upstream now sends this node a login or maintenance page; None if this node cannot tell."""

@@ -630,6 +630,18 @@ EXAMPLES = {
         has_two_platforms=True,
         tried_in=(PAGE,),
     ),
+    "first-keeper-has-just-left-when-a-page-comes": _history(
+        _step("read", "c", "alice", CLOSED_INDEX, then=0.05),
+        _step("list", ALL, CLOSED_INDEX, EACH_POOL, 1, then=6),
+        _step("fill", KEEPER, "full", then=3),
+        _step("free", ALL, then=2),
+        _step("list", ALL, CLOSED_INDEX, None, 1, then=6),
+        pools="xyy",
+        with_credential="ab",
+        seed=731019818,
+        asks_few=True,
+        tried_in=(PAGE,),
+    ),
     **ABOUT_STARTS,
     **ABOUT_PARITY,
 }
