@@ -24,7 +24,7 @@ from app.access.outages import BACKGROUND_SECONDS, NoUsableResponse
 from app.access.records.peers import Question
 from app.access.repositories import scope_of
 from app.access.rules.decision import is_refusal
-from app.access.rules.facts import IMPORTER, PUBLIC, Contains
+from app.access.rules.facts import PUBLIC
 from app.concurrency.tasks import Tasks
 from app.containerd.store.inventory import SharedImage
 from app.content.digest import Digest
@@ -124,8 +124,7 @@ class SkippedParts:
         request, lookup = self._requests.part(part)
         if part in self._refused or self._authorizer.is_confirmed(request):
             return False
-        implied = self._local.implied(Question(request.scope, lookup.key, part.host))
-        return not any(isinstance(one, Contains) and one.shown_to != IMPORTER for one in implied)
+        return not self._local.store_download_proof(Question(request.scope, lookup.key, part.host))
 
     def _begin(self, served: Part, parts: Iterable[Part]) -> None:
         """Start confirming `parts` with the credential of the request `served`."""

@@ -93,7 +93,7 @@ class LocalFacts:
             facts.append(Contains(content, SOME_CREDENTIAL, UNDATED))
         if digest is None:
             return Report(tuple(facts), is_kept)
-        facts += self.implied(question)
+        facts += self._implied(question)
         held = [image for _, image in listing if digest in image.blobs]
         is_here = bool(held) or self._cache.get(ContentKey.of_digest(digest)) is not None
         is_own = is_kept or known.shown(content, SENDER) is not None
@@ -105,7 +105,16 @@ class LocalFacts:
             is_vouched=is_here and (is_own or self._is_vouched(digest, held, question.host)),
         )
 
-    def implied(self, question: Question) -> Iterator[Fact]:
+    def store_download_proof(self, question: Question) -> bool:
+        """Return whether containerd's labels prove that a repository contains a digest, and store that proof.
+
+        The labels themselves stop proving it as soon as this node uses the blob for another repository.
+        """
+        proofs = [one for one in self._implied(question) if one.shown_to != IMPORTER]
+        self.store.add(question.scope, proofs)
+        return bool(proofs)
+
+    def _implied(self, question: Question) -> Iterator[Contains]:
         """Yield the facts about a blob or manifest that follow from containerd's images of the repository."""
         scope, digest, content = question.scope, Digest.parse(common_name(question.key.text)), content_id(question.key)
         images = [image for name, image in self.images_with(digest) if name == scope and digest in image.blobs]

@@ -67,6 +67,12 @@ EXAMPLES = {
         with_credential="ab",
         has_tokens=True,
     ),
+    "base-from-a-pull-past-the-node-is-kept-for-another-repository": _history(
+        _start("a", "ann", f"{RED}:3", "start_pod_past"),
+        _start("a", "alice", f"{RED}:2"),
+        Step("list", (ALL, f"{BLUE}:2", None, None), 9),
+        with_credential="a",
+    ),
     "firewall-blocks-the-nodes": _history(_start("a", None, f"{OPEN}:1"), nodes="ab", tried_in=(FIREWALL,)),
     "only-the-token-server-is-down": _history(
         _start("a", "alice", f"{RED}:all"), nodes="ab", has_tokens=True, tried_in=(NO_TOKENS,)
