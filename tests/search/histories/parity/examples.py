@@ -366,6 +366,14 @@ EXAMPLES = {
         ),
         refusal=404,
     ),
+    "node-credential-has-stood-in-for-a-locked-account": _history(
+        _step("lock", "ann"),
+        _start("a", "ann", f"{GROUP}:1", 5),
+        _step("start_pod_by_digest", "a", "ann", f"{GROUP}:1"),
+        _step("renew_password", then=5),
+        _step("start_pods_at_once", None, f"{GROUP}:1", then=0.5),
+        with_credential="abc",
+    ),
     "file-and-model-change": _history(
         *(_step("download", ALL, None, tag) for tag in (FILE, MODEL)),
         _step("push", FILE),

@@ -259,7 +259,9 @@ class Parity:
         answers = self._upstream.answers_to(started.user, image.scope, since=started.answers)
         anonymous = self._upstream.answers_to(None, image.scope, since=started.answers)
         by_secret = [one for one in answers if one.node == machine.name]
-        verdicts = answers if by_secret else anonymous
+        # If the registry has shown the image to neither, the pull was the node credential's.
+        is_public = any(one.reference == image.id for one in anonymous)
+        verdicts = answers if by_secret else anonymous if is_public else []
         is_accepted = bool(verdicts) and all(one.status == 200 for one in verdicts)
         is_stored = any(one is image for one, _ in machine.containerd.stored.values()) and machine.process is not None
         has_layers = all(map(machine.containerd.has, image.parts))
