@@ -558,6 +558,12 @@ class Registries:
             denial = type(error)(str(error), status=401, challenge=_challenge(scope, log_in))
             denial.response_date = error.response_date
             raise denial from error
+        except UpstreamUnavailable as error:
+            # Otherwise an outage or a rate limit of the anonymous attempt would hide the denial from the access check.
+            if log_in.is_node_denied and scope.login.is_new:
+                text = f"{scope.url.origin}/{scope.repository} denies the node credential; without it, {error}"
+                raise UpstreamDenied(text, status=401, challenge=_challenge(scope, log_in)) from error
+            raise
         if response.status not in (401, 403):
             return hop, response
         may_be_blocked = response.status == 403 and not await self._needs_headers(scope)

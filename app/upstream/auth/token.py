@@ -293,20 +293,29 @@ class Tokens:
             self._failed.pop(self._key_of_account(scope), None)
 
     async def login(
-        self, scope: LoginScope, offered: Sequence[Challenge], refused: str | None, attempt: int, budget: RetryBudget
+        self,
+        scope: LoginScope,
+        offered: Sequence[Challenge],
+        refused: str | None,
+        attempt: int,
+        budget: RetryBudget,
+        *,
+        on_node_denied: Callable[[], None],
     ) -> Login | None:
         """Log in with one of the challenges in `offered`, after the host has rejected the `Authorization` `refused`.
 
         Each combination of a credential and a challenge is an attempt. Attempts are numbered from 0, and those before
-        `attempt` are skipped. Returns None if there is nothing more to try.
+        `attempt` are skipped. Returns None if there is nothing more to try. `on_node_denied` is called before an
+        anonymous attempt that follows those with the node's credentials.
 
         Raises:
             UpstreamForbidden: the guard forbids requests to the token server.
             UpstreamUnavailable: the token server cannot be reached, or its response is invalid.
             UpstreamDenied: the token server rejects all credentials.
         """
+        log_in = partial(self._log_in, scope, offered, refused, attempt, budget, on_node_denied=on_node_denied)
         if not scope.is_remembered:
-            return await self._log_in(scope, offered, refused, attempt, budget)
+            return await log_in()
         key = self.key(scope)
 
         async def replace_login() -> Login | None:
@@ -318,9 +327,7 @@ class Tokens:
             keys = [key, *([self._key_of_latest(scope)] if scope.pull_token else [])]
             for one in keys:
                 self._logins.pop(one, None)
-            if login := await self._once_per_pull(
-                scope, partial(self._log_in, scope, offered, refused, attempt, budget)
-            ):
+            if login := await self._once_per_pull(scope, log_in):
                 for one in keys:
                     self._remember(one, login)
             return login
@@ -361,7 +368,14 @@ class Tokens:
         return is_valid and is_recent and not has_others and len(offered) == 1
 
     async def _log_in(
-        self, scope: LoginScope, offered: Sequence[Challenge], refused: str | None, attempt: int, budget: RetryBudget
+        self,
+        scope: LoginScope,
+        offered: Sequence[Challenge],
+        refused: str | None,
+        attempt: int,
+        budget: RetryBudget,
+        *,
+        on_node_denied: Callable[[], None],
     ) -> Login | None:
         """Try each credential with each challenge, and return the first login that succeeds. See `login`."""
         is_for_password = scope.client_credential is not None and scope.pull_token is None
@@ -371,6 +385,8 @@ class Tokens:
         usable = _usable(offered)[:1] if scope.pull_token else _usable(offered)
         attempts = [(credential, one) for credential in await self._credentials_for(scope) for one in usable]
         for number, (credential, challenge) in enumerate(attempts[attempt:], attempt + 1):
+            if credential is None and number > len(usable) and not isinstance(denial, UpstreamBlocked):
+                on_node_denied()
             if challenge.scheme == "bearer":
                 try:
                     authorization, seconds = await self._token(scope, challenge, credential, budget)
@@ -518,6 +534,8 @@ class LogIns:
 
     Attributes:
         challenge: the first `WWW-Authenticate` that the first host has sent; None if it has sent none.
+        is_node_denied: whether the first host has denied each of the node's credentials, so that only an anonymous
+            attempt was left.
     """
 
     def __init__(
@@ -531,6 +549,7 @@ class LogIns:
         self._offered: dict[Origin, Sequence[Challenge]] = {}  # The latest challenges of each host.
         self._attempts: dict[Origin, int] = {}
         self.challenge: str | None = None
+        self.is_node_denied = False
 
     async def __call__(self, hop: Hop, denial: UpstreamResponse) -> str | None:
         """Log in after `denial`, and return the `Authorization` to send next; None if there is nothing more to try.
@@ -551,7 +570,14 @@ class LogIns:
             return None
         if scope.login.stops_at_challenge and token_server(denial) is not None:
             raise LoginWanted(f"{origin} wants a login", status=401, challenge=challenge)
-        login = await self._tokens.login(scope, offered, hop.authorization, self._attempts.get(origin, 0), self._budget)
+
+        def note_node_denied() -> None:
+            self.is_node_denied |= origin == self._first and denial.status == 401  # A 403 may be a firewall's.
+
+        attempt = self._attempts.get(origin, 0)
+        login = await self._tokens.login(
+            scope, offered, hop.authorization, attempt, self._budget, on_node_denied=note_node_denied
+        )
         if login is None:
             return None
         self._attempts[origin] = login.next_attempt

@@ -642,6 +642,18 @@ EXAMPLES = {
         asks_few=True,
         tried_in=(PAGE,),
     ),
+    "outage-begins-just-after-the-denial-of-the-node": _history(
+        _step("read", "d", "bob", CLOSED, then=1),
+        _step("list", ALL, CLOSED, "y", 2, then=6.5),
+        _step("revoke", "robot", then=3),
+        pools="yyyy",
+        with_credential="a",
+        seed=949415582,
+        has_two_platforms=True,
+        has_small_tables=True,
+        has_tokens=True,
+        tried_in=(DROPS,),
+    ),
     **ABOUT_STARTS,
     **ABOUT_PARITY,
 }
