@@ -1,10 +1,12 @@
 import asyncio
 import gc
+from dataclasses import replace
 from pathlib import Path
 from time import sleep
 
 import pytest
 
+from app.content import location
 from app.errors import UpstreamDenied, UpstreamForbidden, UpstreamUnavailable
 from app.upstream.auth.credentials import Credential, CredentialFile
 from app.upstream.auth.token import Login
@@ -176,6 +178,20 @@ async def test_public_image_with_expired_credential(with_tokens, tmp_path: Path,
     registry = Registry(accepts={"Bearer public"})
     source, _, _ = await with_tokens(tokens, registry, path)
     assert (await source.stat(blob("example.local"))).size == len(BLOB)
+
+
+@pytest.mark.parametrize("status", [429, 502])
+@pytest.mark.parametrize("has_token", [False, True], ids=["login is denied", "token is denied"])
+async def test_failed_anonymous_attempt_does_not_hide_the_denial_of_the_node(
+    with_tokens, auth: Path, status: int, has_token: bool
+) -> None:
+    async def tokens(asked: Asked, wire: Wire) -> None:
+        of_node = response(200, b'{"token": "revoked"}') if has_token else response(401, b"{}")
+        await wire.send(of_node if asked.authorization else response(status, b"{}"))
+
+    source, _, _ = await with_tokens(tokens, Registry(accepts=set()), auth)
+    with pytest.raises(UpstreamDenied, match="denies the node credential"):
+        await source.manifest_stat(replace(manifest("example.local"), login=location.Login(is_new=True)))
 
 
 async def test_mirror_does_not_get_password_for_original_registry(open_source, tmp_path: Path) -> None:
