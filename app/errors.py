@@ -154,6 +154,10 @@ class LoginWanted(UpstreamDenied):
     """A registry wants a token, and the client should be asked for its pull secret first. This denies nobody."""
 
 
+class AnonymousDeniedToo(UpstreamDenied):
+    """A registry has denied the node credential, and then the anonymous token that the node tried in its place."""
+
+
 class NodeNotLoggedIn(UpstreamDenied):
     """Upstream denied a request while the node's credential provider had no current password.
 

@@ -32,6 +32,7 @@ from app.content.pull_token import PullToken
 from app.content.requester import Requester
 from app.content.source import ManifestStat
 from app.errors import (
+    AnonymousDeniedToo,
     ContentUnknown,
     LoginWanted,
     NodeNotLoggedIn,
@@ -49,7 +50,7 @@ from app.settings.registry_hosts import RegistryHost, RegistryHosts
 from app.upstream.api_root import ApiLikelihood, ApiRoots, api_roots
 from app.upstream.auth.challenge import challenges
 from app.upstream.auth.providers import Provided, Providers
-from app.upstream.auth.token import LogIns, LoginScope, LoginState, Tokens, is_own_secret
+from app.upstream.auth.token import LogIns, LoginScope, LoginState, Tokens, is_own_secret, token_server
 from app.upstream.config import RegistryNames, is_host_of, normal_registry, normal_repository
 from app.upstream.firewalls import is_blocked
 from app.upstream.messages import Hop, Send, UpstreamResponse, blocked_text, failure, failure_text, sending
@@ -571,7 +572,9 @@ class Registries:
             raise UpstreamBlocked(blocked_text(hop.url), status=403)
         # Not the whole URL: other clients may get this error too, and a folder of `--registry` may be a token.
         text = failure_text(response, f"{scope.url.origin}/{scope.repository}")
-        raise UpstreamDenied(text, status=response.status, challenge=_challenge(scope, log_in))
+        was_anonymous = log_in.is_node_denied and token_server(response) is not None and hop.url == scope.url
+        kind = AnonymousDeniedToo if was_anonymous else UpstreamDenied
+        raise kind(text, status=response.status, challenge=_challenge(scope, log_in))
 
     async def _needs_headers(self, scope: LoginScope) -> bool:
         """Return whether the registry's `hosts.toml` has headers for any host, or could not be read in time.

@@ -16,6 +16,7 @@ from app.access.rules.facts import Outcome
 from app.access.rules.policy import AccessPolicy
 from app.content.location import BlobInRegistry, FileAtUrl, Login
 from app.errors import (
+    AnonymousDeniedToo,
     ContentUnknown,
     NodeNotLoggedIn,
     PeerdError,
@@ -49,6 +50,8 @@ class Refusals:
             await self.note_page(request, lookup, identity, error)
         if not (is_refusal(error) and self.policy.records_denials) or isinstance(error, NodeNotLoggedIn):
             return error
+        if isinstance(error, AnonymousDeniedToo):
+            await self._record(request, ANONYMOUS, error, _outcome(request, ANONYMOUS, error))
         if not (isinstance(error, ContentUnknown) and request.key is not None and request.is_in_registry):
             await self._record(request, identity, error, _outcome(request, identity, error))
             return error

@@ -374,6 +374,12 @@ EXAMPLES = {
         _step("start_pods_at_once", None, f"{GROUP}:1", then=0.5),
         with_credential="abc",
     ),
+    "anonymous-attempt-after-the-node-credential-is-denied": _history(
+        _step("start_pods_at_once", None, MISTAKE),
+        _step("make_private", FREE),
+        _step("read", "a", "ann", GROUPED, FREE, "local"),
+        with_credential="abc",
+    ),
     "file-and-model-change": _history(
         *(_step("download", ALL, None, tag) for tag in (FILE, MODEL)),
         _step("push", FILE),
