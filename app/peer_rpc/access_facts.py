@@ -51,7 +51,7 @@ class FactsClient(AccessPeers):
     others: OtherNodes
     collapser: PeerCollapser
 
-    async def first_report(self, question: Question) -> Report:
+    async def first_report(self, question: Question, *, or_owner: bool = False) -> Report:
         """See `Peers`. One deadline applies to all peers together.
 
         A peer that misses the deadline is recorded as silent, so that the later steps of the pull avoid it.
@@ -69,10 +69,11 @@ class FactsClient(AccessPeers):
                 self.peers.ranking.silent(member)
             return report
 
+        members = self._best(question) or (self._owner(question) if or_owner else [])
         # Timeouts grow when many nodes overload the first peers. These have not failed, but this node stops waiting.
         with suppress(TimeoutError):
             async with asyncio.timeout(RESPONSE_SECONDS + RESPONSE_SECONDS_MIN):
-                return await asking.first(self._best(question), ask, self.client.delays.next_seconds) or Report()
+                return await asking.first(members, ask, self.client.delays.next_seconds) or Report()
         return Report()
 
     async def reports(
@@ -145,6 +146,11 @@ class FactsClient(AccessPeers):
         return list(
             dict.fromkeys([*(one for some in best for one in some[:1]), *(one for some in best for one in some)])
         )[:ASKED_MAX]
+
+    def _owner(self, question: Question) -> list[Member]:
+        """Return the peer that coordinates this node's download of the content, unless this node does so itself."""
+        owner = self.live_members().next_owner(chunk_hash(question.key.text, 0), without=self.peers.ranking.failing())
+        return [] if owner is None else [owner]
 
     def _further(self, question: Question, asked: Collection[Member]) -> list[Member]:
         """Return a few other peers that have a digest, and know that it is in the scope.

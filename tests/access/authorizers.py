@@ -227,7 +227,7 @@ class _Network(Peers):
     cluster: Authorizers
     me: GatedNode
 
-    async def first_report(self, question: Question) -> Report:
+    async def first_report(self, question: Question, *, or_owner: bool = False) -> Report:
         return await self.reports(question)
 
     async def reports(self, question: Question, **_: object) -> Report:

@@ -50,6 +50,18 @@ async def test_overload_ends_only_optional_requests(delay: float, thorough: bool
     assert report.is_kept is has_reports
 
 
+@pytest.mark.parametrize("or_owner", [True, False])
+async def test_owner_is_asked_about_content_that_gossip_does_not_show_yet(or_owner: bool) -> None:
+    first, *others = members(4)
+    owner, *rest, me = LiveMembers.of(first, others).members.order(chunk_hash(QUESTION.key.text, 0), zone=None)
+    client = Mock(delays=Delays(time.monotonic), call=AsyncMock(return_value=FactsMessage(QUESTION.scope.identity, 0)))
+    peers = Mock(advertising=lambda *_: [], best=lambda some, _: some)
+    peers.ranking = Ranking(time.monotonic, random.Random(1))
+    facts = FactsClient(peers, lambda: LiveMembers.of(me, [owner, *rest]), client, Mock(), Mock())
+    await facts.first_report(QUESTION, or_owner=or_owner)
+    assert [call.args[0] for call in client.call.await_args_list] == ([owner] if or_owner else [])
+
+
 class FrozenHolders:
     """A node, and three others that have everything and do not respond. `delay` is that of earlier responses."""
 

@@ -64,8 +64,13 @@ class ClusterFacts:
     # While upstream responds
 
     async def learn_from_peer(self, question: Question) -> None:
-        """Ask one peer whether a scope contains some content, and store what upstream has told that peer."""
-        self.add_dated(question.scope, self._noted(question, await self.peers.first_report(question)).facts)
+        """Ask one peer whether a scope contains some content, and store what upstream has told that peer.
+
+        Gossip is too slow for nodes that pull at the same time. For a repository that may be public, they meet in
+        `Peers.public_facts`. For a private one they meet here, because the content's owner may have asked already.
+        """
+        report = await self.peers.first_report(question, or_owner=self.of(question.scope).denies(PUBLIC))
+        self.add_dated(question.scope, self._noted(question, report).facts)
 
     def add_dated(self, scope: Name, facts: Iterable[Fact]) -> None:
         """Store the facts that a peer has heard from upstream itself."""

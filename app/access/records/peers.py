@@ -53,8 +53,11 @@ class Report:
 class Peers(Protocol):
     """The other nodes. A node that does not respond is like one that knows nothing."""
 
-    async def first_report(self, question: Question) -> Report:
-        """Return the report of one peer that has the content, or knows that it is in the scope."""
+    async def first_report(self, question: Question, *, or_owner: bool = False) -> Report:
+        """Return the report of one peer that has the content, or knows that it is in the scope.
+
+        With `or_owner`, the node that coordinates the content's download is asked if gossip shows no such peer.
+        """
         return Report()
 
     async def reports(
