@@ -12,7 +12,7 @@ with another image on this node.
 
 import asyncio
 import logging
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Iterator
 from contextlib import suppress
 from dataclasses import replace
 from itertools import islice
@@ -98,7 +98,7 @@ class SkippedParts:
     def unconfirmed(self, image: SharedImage, served: Part) -> list[Part]:
         """Return the parts of an image in containerd about which the registry should be asked."""
         parts = () if image.is_imported else (_part(served, digest, image) for digest in image.blobs)
-        return list(filter(self._is_open, parts))
+        return list(self._sift(parts))
 
     def _in_containerd(self, served: Part, digests: Collection[Digest]) -> list[Part]:
         """Return the blobs and manifests among `digests` that containerd may skip, because it has images with them.
@@ -119,17 +119,19 @@ class SkippedParts:
         shared = {digest for (name, _), listed in self._pulls.items() if name != scope for digest in listed & own}
         return [_part(served, digest) for digest in shared]
 
-    def _is_open(self, part: Part) -> bool:
-        """Return whether the registry has neither confirmed nor refused a part, and no label proves it."""
-        request, lookup = self._requests.part(part)
-        if part in self._refused or self._authorizer.is_confirmed(request):
-            return False
-        return not self._local.store_download_proof(Question(request.scope, lookup.key, part.host))
+    def _sift(self, parts: Iterable[Part]) -> Iterator[Part]:
+        """Yield the parts that the registry must be asked about, and store the proof of those that a label proves."""
+        for part in parts:
+            request, lookup = self._requests.part(part)
+            if part in self._refused or self._authorizer.is_confirmed(request):
+                continue
+            if not self._local.store_download_proof(Question(request.scope, lookup.key, part.host)):
+                yield part
 
     def _begin(self, served: Part, parts: Iterable[Part]) -> None:
         """Start confirming `parts` with the credential of the request `served`."""
         unasked = (one for one in dict.fromkeys(parts) if one not in self._asking)
-        if (new := list(islice(filter(self._is_open, unasked), BATCH_MAX))) and len(self._asking) < PARTS_MAX:
+        if (new := list(islice(self._sift(unasked), BATCH_MAX))) and len(self._asking) < PARTS_MAX:
             self._asking.update(new)
             task = self._tasks.create_task(self._confirm_all(served, new), name=f"parts of {served}")
             task.add_done_callback(lambda _task: self._asking.difference_update(new))
