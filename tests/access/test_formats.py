@@ -82,7 +82,8 @@ async def test_principals_and_users_of_credentials() -> None:
     names, request, token = PrincipalNames(Fingerprints()), subject(LAYER), Identity("Basic alice")
     principal = "dda039460172308683e8951ab40f38d9"
     assert await names.of(request, token) == Principals(principal, "pull")
-    assert await names.of(request, replace(token, is_node=True)) == Principals(principal, "node", is_node=True)
+    assert await names.of(request, replace(token, is_node=True)) == Principals(principal, "provider", is_node=True)
+    assert (await names.of(request, Identity(basic("AWS"), is_node=True))).user == "node"
     assert (await names.of(request, Identity(basic("AWS")))).user == "4985"
 
 

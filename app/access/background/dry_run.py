@@ -13,7 +13,7 @@ from app.access.checks.authorizer import Authorizer
 from app.access.checks.fallbacks import Fallbacks
 from app.access.outages import ALONE, FindFallback, NoUsableResponse, OutageDetector, PullStep
 from app.access.records.peers import Question
-from app.access.records.principals import TOKEN_USER
+from app.access.records.principals import PROVIDER_USER, TOKEN_USER
 from app.access.request import AccessRequest, KeptTag, StaleKind, UpstreamLookup
 from app.access.rules.decision import Allowed, Decision, Denied, Identity, Knowledge, Principals, decide
 from app.access.rules.facts import PUBLIC, SOME_CREDENTIAL, THIS_NODE, UNDATED, Contains, Facts, content_id
@@ -103,12 +103,14 @@ class DryRun(Fallbacks):
     def _decide_alone(
         self, request: AccessRequest[Any], key: ContentKey, client: Principals | None, known: Knowledge
     ) -> Decision:
-        """Decide by this node's facts. Without `client`, any credential will do, except a token for a single pull."""
+        """Decide by this node's facts. Without `client`, any credential will do that a client can send again."""
         known = self._own(request, key, known)
         if client is not None:
             return decide(known, client, is_pod=request.location.requester is Requester.POD)
-        lasting = {one.principal for one in known.facts.all_verdicts() if one.user != TOKEN_USER} - {PUBLIC, THIS_NODE}
-        decisions = (decide(known, Principals(one)) for one in sorted(lasting))
+        verdicts = list(known.facts.all_verdicts())
+        of_no_client = {one.principal for one in verdicts if one.user in (TOKEN_USER, PROVIDER_USER)}
+        of_clients = {one.principal for one in verdicts} - of_no_client - {PUBLIC, THIS_NODE}
+        decisions = (decide(known, Principals(one)) for one in sorted(of_clients))
         return next((one for one in decisions if isinstance(one, Allowed)), Denied.UNKNOWN)
 
     async def fails_for_account[T](

@@ -24,6 +24,9 @@ _NODE_USER: Final = "node"
 TOKEN_USER: Final = "pull"  # noqa: S105 -- not a password
 """The `Verdict.user` of a registry's tokens. They last for one pull, so they should displace only each other."""
 
+PROVIDER_USER: Final = "provider"
+"""The `Verdict.user` of a node credential that is no single password, such as a provider. No client can send it."""
+
 
 def principal_in(scope: Name, fingerprint: str | None, signature: str | None = None) -> str:
     """Return the principal of a credential or a signature within a repository or URL.
@@ -61,7 +64,8 @@ class PrincipalNames:
         if identity.is_own_node_credential:
             former = tuple(one for one in self._passwords.get(scope, ()) if one != presented)[:1]
             self._passwords[scope] = (presented, *former)
-            return Principals(presented, _NODE_USER, is_node=True, former=former)
+            is_provider = request.is_in_registry and Credential.from_basic(identity.secret) is None
+            return Principals(presented, PROVIDER_USER if is_provider else _NODE_USER, is_node=True, former=former)
         in_parent = None if parent is None else principal_in(parent.scope, await fingerprint_at(parent.host))
         return Principals(presented, _user_of(request, identity), parent=in_parent)
 

@@ -190,7 +190,7 @@ FAULTS = {
     "token-of-one-pull-is-a-reader": _fault(
         4,
         {"tokens", "pull team/app:2", "delete team/app:2", "list team/app:2"},
-        ("access/background/dry_run.py", " if one.user != TOKEN_USER", ""),
+        ("access/background/dry_run.py", "in (TOKEN_USER, PROVIDER_USER)", "== PROVIDER_USER"),
     ),
     "grant-stays-where-the-pod-ran": _fault(
         7,
