@@ -247,6 +247,8 @@ class Reconciler:
         goal = progress.goal
         if progress.failures:
             yield AdvertisementKind.FAILS.about(goal.id)
+        if progress.is_refused:
+            yield AdvertisementKind.REFUSED.about(goal.id)
         if (kept_copy := self._kept_copies.get(goal.id)) and (kept_copy.is_deleted or not progress.is_resolved):
             yield AdvertisementKind.IRREPLACEABLE.about(goal.id)
 

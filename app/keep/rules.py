@@ -7,6 +7,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from enum import Enum, auto
 
+from app.access.rules.decision import is_refusal
 from app.errors import PeerdError
 
 
@@ -115,6 +116,17 @@ def next_step(copy: CopyState, upstream_state: UpstreamState) -> SyncStep:
             return SyncStep.DOWNLOAD
         case _:
             return SyncStep.NOTHING
+
+
+def is_refused(upstream_state: UpstreamState, *, was: bool) -> bool:
+    """Return whether upstream refuses a keeper. A check without a usable response leaves that as it `was`."""
+    match upstream_state:
+        case LookupFailed(error):
+            return was or is_refusal(error)
+        case Outage():
+            return was
+        case _:
+            return False
 
 
 def version_to_keep(kept: Iterable[SeenVersion], seen: SeenVersion | None) -> SeenVersion | None:

@@ -13,7 +13,17 @@ from app.keep.formats import KeptCopy
 from app.keep.goal import Goal, GoalProgress
 from app.keep.kinds import KeepContext, KeptContent, content_of
 from app.keep.kinds.base import stored_names
-from app.keep.rules import CopyState, Deleted, LookupFailed, Resolved, SeenVersion, SyncStep, UpstreamState, next_step
+from app.keep.rules import (
+    CopyState,
+    Deleted,
+    LookupFailed,
+    Resolved,
+    SeenVersion,
+    SyncStep,
+    UpstreamState,
+    is_refused,
+    next_step,
+)
 
 PARALLEL_GOALS = 2
 """How many downloads of kept content may run at once.
@@ -53,6 +63,7 @@ class Syncer:
         was_steady = progress.is_checked and progress.is_steady
         progress.upstream_state = upstream_state = await content.ask(progress)
         self._note(content, upstream_state)
+        progress.is_refused = content.kept_copy is not None and is_refused(upstream_state, was=progress.is_refused)
 
         copy = await self._inspect(content, progress, was_steady=was_steady)
         if (via := _DOWNLOADS.get(next_step(copy, upstream_state))) is not None:

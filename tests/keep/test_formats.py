@@ -56,6 +56,7 @@ def test_statements() -> None:
         "CANDIDATE": "is a candidate for the entry",
         "HOLDS": "holds the goal",
         "FAILS": "fails at the goal",
+        "REFUSED": "is refused the goal",
         "IRREPLACEABLE": "cannot get from upstream the goal",
         "DELETED": "keeps the deleted digest",
         "ACCESS": "holds the access to",

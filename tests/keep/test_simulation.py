@@ -12,7 +12,7 @@ from unittest.mock import AsyncMock
 import pytest
 
 from app.concurrency.tasks import RESTART_SECONDS, Tasks
-from app.errors import ContentError
+from app.errors import ContentError, UpstreamDenied
 from app.keep.formats import KeptCopy
 from app.keep.goal import Goal, GoalProgress
 from app.keep.keep_list.entries import ListEntry, parse_list
@@ -109,6 +109,9 @@ class Node:
         self.cluster.counts["checks"] += 1
         if self.me in self.cluster.full:
             raise ContentError("no room")
+        progress.is_refused = self.me in self.cluster.refused and progress.goal.id in self.disk
+        if self.me in self.cluster.refused:
+            raise UpstreamDenied("it requires a credential", status=401)
         if progress.goal.id not in self.disk:
             self.cluster.counts["downloads"] += 1
             await asyncio.sleep(DOWNLOAD_SECONDS)
@@ -118,7 +121,7 @@ class Node:
 
 
 class Cluster:
-    """Nodes whose number ends with 0 or 1 have the label of seeds. Those in `full` fail."""
+    """Nodes whose number ends with 0 or 1 have the label of seeds. Those in `full` or `refused` fail."""
 
     def __init__(self, entries: Sequence[str], tasks: Tasks) -> None:
         self.entries = listed(*entries)
@@ -126,6 +129,7 @@ class Cluster:
         self.counts: Counter[str] = Counter()
         self.arrivals = 0
         self.full: set[str] = set()
+        self.refused: set[str] = set()
         self.nodes: dict[str, tuple[Node, Reconciler, asyncio.Task[None]]] = {}
         self.rng = random.Random(SEED)
         self.lists: list[KeptList] = []
@@ -322,6 +326,28 @@ async def test_failing_nodes_are_passed_over() -> None:
         await asyncio.sleep(20)
         [keepers] = cluster.keepers()
         assert len(keepers) == 2
+
+
+@in_virtual_time
+async def test_refused_keeper_keeps_its_copy_and_gets_a_successor() -> None:
+    async with running(20, "{image: app, copies: 1}") as cluster:
+        [before] = cluster.keepers()
+        cluster.refused.update(before)
+        assert (await cluster.counted(60))["downloads"] == 1
+        assert cluster.keepers()[0] > before
+        cluster.refused.clear()
+        await asyncio.sleep(120)
+        assert cluster.keepers() == [before]
+
+
+@in_virtual_time
+async def test_few_nodes_try_if_all_are_refused() -> None:
+    async with running(20, "{image: app, copies: 1}") as cluster:
+        before = cluster.keepers()
+        cluster.refused.update(cluster.nodes)
+        await asyncio.sleep(120)
+        assert sum(bool(kept.goals) for kept in cluster.lists) == 1 + FAILING_MAX
+        assert cluster.keepers() == before
 
 
 @in_virtual_time

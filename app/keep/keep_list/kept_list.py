@@ -331,6 +331,7 @@ class KeptList:
             self.keepers(goal),
             advertisements.nodes(AdvertisementKind.FAILS.about(goal.id)),
             self.is_irreplaceable(goal),
+            advertisements.nodes(AdvertisementKind.REFUSED.about(goal.id)),
         )
         self._due_at += len(view.candidates) / LOOKUPS_PER_SECOND
         placement = self._placements[entry.id]

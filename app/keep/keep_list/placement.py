@@ -8,7 +8,7 @@ that joins or leaves moves only its own share of the copies. Four rules refine t
   `app.keep.retention` then gives it up.
 - A keeper that disappears stays chosen for a while, so that a restart moves nothing.
 - A node that fails to download the goal keeps trying, but does not count towards the wanted number of copies. So the
-  next node is chosen too.
+  next node is chosen too. The same applies to a keeper that upstream refuses, because the next may have a credential.
 """
 
 import math
@@ -23,7 +23,7 @@ In that time it learns which other nodes match the entry. Gossip reaches 99 % of
 """
 
 FAILING_MAX = 3
-"""While no node has a copy, at most `copies + FAILING_MAX` nodes try to download the content of a list entry.
+"""While no keeper counts, at most `copies + FAILING_MAX` nodes try to download the content of a list entry.
 
 Each node that fails causes the next node to be chosen too. Without this limit, a typo in the list would make every node
 send requests to upstream.
@@ -40,12 +40,19 @@ class View:
         failing: the nodes whose last attempt has failed.
         is_irreplaceable: whether upstream cannot supply the content now. If so, no node waits for a keeper that has
             disappeared.
+        refused: the keepers to which upstream no longer gives the content.
     """
 
     candidates: frozenset[str]
     keepers: frozenset[str] = frozenset()
     failing: frozenset[str] = frozenset()
     is_irreplaceable: bool = False
+    refused: frozenset[str] = frozenset()
+
+    @property
+    def counted_keepers(self) -> frozenset[str]:
+        """The keepers that count towards the wanted number of copies."""
+        return self.keepers - self.refused
 
 
 class Placement:
@@ -69,7 +76,7 @@ class Placement:
             return self._me in view.keepers
         if self._me in chosen:
             return True
-        return self._me in view.keepers and len(view.keepers.intersection(chosen)) < copies
+        return self._me in view.keepers and len(view.counted_keepers.intersection(chosen)) < copies
 
     def next_deadline(self, now: float) -> float:
         """Return when the result of `is_mine` may change although the view does not, or infinity if it cannot."""
@@ -93,10 +100,10 @@ class Placement:
 
     def _chosen(self, copies: int, view: View, away: frozenset[str]) -> list[str]:
         chosen: list[str] = []
-        counted = 0
+        counted, keepers, failing = 0, view.counted_keepers, view.failing | view.refused
         for name in ranked(self._goal_id, view.candidates | away if away else view.candidates):
-            if counted == copies or (not view.keepers and len(chosen) == copies + FAILING_MAX):
+            if counted == copies or (not keepers and len(chosen) == copies + FAILING_MAX):
                 break
             chosen.append(name)
-            counted += name in view.keepers or name not in view.failing
+            counted += name in keepers or name not in failing
         return chosen

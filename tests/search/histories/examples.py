@@ -596,6 +596,17 @@ EXAMPLES = {
         has_small_tables=True,
         tried_in=(HANGS,),
     ),
+    "keeper-of-a-model-has-no-credential": _history(
+        _listed(MODEL), _step("make_private", repository_of(MODEL), then=10), pools="xxyy", with_credential="a"
+    ),
+    "keeper-of-an-image-has-no-credential": _history(
+        _listed(OPEN),
+        _step("make_private", repository_of(OPEN), then=10),
+        OUTAGE,
+        TRY,
+        pools="xxyy",
+        with_credential="b",
+    ),
     "only-a-provider-was-accepted": _history(
         _listed(OPEN_INDEX, copies=None),
         _step("push_and_fail", OPEN_INDEX),
