@@ -259,7 +259,7 @@ async def test_runs_are_short_enough_for_the_window(tmp_path: Path, monkeypatch:
 
 async def test_files_are_closed_when_the_entry_is_replaced(tmp_path: Path) -> None:
     async with new_layer(tmp_path) as layer:
-        with no_file_left_open():
+        with no_file_left_open() as are_closed:
             await layer.pull()
             with layer.core.reader.reading(layer.content, layer.entry):
                 layer.core.cache.forget(layer.entry)
@@ -268,6 +268,7 @@ async def test_files_are_closed_when_the_entry_is_replaced(tmp_path: Path) -> No
             await layer.ended()
             assert layer.received == len(DATA)
             layer.entry.close()
+            await until(are_closed)
 
 
 @pytest.mark.system

@@ -5,7 +5,7 @@ import gc
 import os
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import aclosing, asynccontextmanager, contextmanager
+from contextlib import aclosing, asynccontextmanager, contextmanager, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 from types import SimpleNamespace
@@ -213,20 +213,28 @@ async def read(reading: Reading, wanted: ByteRange | None = None, *, slowly: boo
     return bytes(got)
 
 
+def _open_files() -> set[tuple[str, str]]:
+    """The descriptors of this process, each with its file. The one that lists them is closed again by then."""
+    found = set()
+    for fd in os.listdir("/proc/self/fd"):
+        with suppress(FileNotFoundError):
+            found.add((fd, os.readlink(f"/proc/self/fd/{fd}").removesuffix(" (deleted)")))
+    return found
+
+
 @contextmanager
-def no_file_left_open() -> Iterator[None]:
-    """Check that all files opened in this block are closed at its end, without help from the garbage collector."""
+def no_file_left_open() -> Iterator[Callable[[], bool]]:
+    """Check that all files opened in this block are closed at its end, without help from the garbage collector.
+
+    That check blocks. A test whose event loop may still have to release a file awaits the yielded condition first.
+    """
     gc.collect()
     gc.disable()
     try:
-        before = set(os.listdir("/proc/self/fd"))
-        yield
+        before = _open_files()
+        yield lambda: _open_files() <= before
         # A thread releases its last references shortly after it has reported its result.
-        wait_until(
-            lambda: [os.path.realpath(f"/proc/self/fd/{fd}") for fd in set(os.listdir("/proc/self/fd")) - before],
-            "no file left open",
-            holds=lambda left: not left,
-        )
+        wait_until(lambda: _open_files() - before, "no file left open", holds=lambda left: not left)
     finally:
         gc.enable()
 
