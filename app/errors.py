@@ -20,6 +20,7 @@
     │   ├── UpstreamDenied              401, 403: it requires another credential
     │   │   ├── UpstreamBlocked         the 403 of a firewall or a CDN, which says nothing about the credential
     │   │   ├── LoginWanted             a challenge that containerd should answer with its pull secret
+    │   │   ├── AnonymousDeniedToo      the node credential was denied, and then an anonymous token
     │   │   └── NodeNotLoggedIn         the node's credential provider had no current password
     │   ├── UpstreamUnavailable         no usable response, such as 429; other clients may get one
     │   │   ├── UpstreamDown            no connection, no response, or 5xx: an outage
