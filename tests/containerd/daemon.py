@@ -17,6 +17,7 @@ from tests.containerd.releases import Programs, containerd_1
 from tests.support.commands import completed
 from tests.support.needs import need_root
 from tests.support.oci import hash_of
+from tests.support.program import freeze
 from tests.support.waiting import wait_until
 
 CALL_SECONDS_MAX = 120.0
@@ -135,7 +136,7 @@ class Containerd:
     def paused(self) -> Iterator[None]:
         """Let containerd do nothing within this block."""
         assert self._process is not None
-        self._process.send_signal(signal.SIGSTOP)
+        freeze(self._process.pid)
         try:
             yield
         finally:

@@ -1,5 +1,6 @@
 """Runs real servers as child processes: starts them, waits until they are ready, and stops them by process ID."""
 
+import operator
 import os
 import re
 import signal
@@ -45,6 +46,21 @@ def start_child(command: Sequence[str | Path], **arguments: Any) -> subprocess.P
     # setpriv replaces itself with the command, so the process ID is the server's.
     words = [installed("setpriv", "util-linux"), "--pdeathsig", "KILL", "--", *command]
     return _PARENT.submit(subprocess.Popen, words, stdin=subprocess.DEVNULL, env=environment, **arguments).result()
+
+
+def freeze(pid: int) -> None:
+    """Stop a process, and wait until it has stopped. Right after SIGSTOP, its threads may still serve a request."""
+
+    def running() -> list[str]:
+        names = []
+        for thread in Path(f"/proc/{pid}/task").iterdir():
+            with suppress(FileNotFoundError, ProcessLookupError):  # It has just ended.
+                if "\nState:\tT" not in (thread / "status").read_text():
+                    names.append(thread.name)
+        return names
+
+    os.kill(pid, signal.SIGSTOP)
+    wait_until(running, f"all threads of process {pid} stopped", holds=operator.not_)
 
 
 class Program:
@@ -103,9 +119,13 @@ class Program:
         return self.wait_until(lambda: self.logged(text), what, holds=lambda lines: len(lines) >= count)
 
     def send(self, number: signal.Signals) -> None:
-        """Send a signal to the process, if it runs."""
-        if self.runs:
-            with suppress(ProcessLookupError):
+        """Send a signal to the process, if it runs. After SIGSTOP, wait until it has stopped."""
+        if not self.runs:
+            return
+        with suppress(ProcessLookupError):
+            if number is signal.SIGSTOP:
+                freeze(self.pid)
+            else:
                 os.kill(self.pid, number)
 
     def end(self, number: signal.Signals = signal.SIGTERM) -> int:
