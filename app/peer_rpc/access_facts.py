@@ -96,7 +96,8 @@ class FactsClient(AccessPeers):
             found |= await self._each(further, question)
         silent = set(self.peers.advertising(_texts_of_copies(question))) - found.keys()
         is_unknown = not silent.isdisjoint(members) or len(silent) > ASKED_MAX or bool(silent and not found)
-        return reduce(operator.or_, found.values(), _UNKNOWN_COPY if is_unknown else Report())
+        may_be_foreign = is_unknown and not silent <= self._having_in_scope(question)
+        return reduce(operator.or_, found.values(), _UNKNOWN_COPY if may_be_foreign else Report())
 
     async def reports_on(self, question: Question, principal: str) -> Report:
         """See `Peers`."""
@@ -130,6 +131,15 @@ class FactsClient(AccessPeers):
     def _knowing(self, scope: Name, subject: str) -> list[Member]:
         first, second = (self.peers.advertising([one]) for one in keys_of(scope, subject))
         return [one for one in first if one in set(second)]
+
+    def _having_in_scope(self, question: Question) -> set[Member]:
+        """Return the peers that advertise a verified copy of a digest, and know that it is in the scope.
+
+        Their copy is probably from the question's host, so their silence is no reason for a separate download. That is
+        safe, because they check the host when they are asked for a chunk (`Content.is_unproven`).
+        """
+        knowing = self._knowing(question.scope, content_id(question.key))
+        return set(self.peers.advertising(_advertised([question.key]))).intersection(knowing)
 
     def _best(self, question: Question) -> list[Member]:
         """Return the few peers that are most likely to know about the content in this scope.

@@ -3,12 +3,16 @@
 import asyncio
 import random
 import time
+from dataclasses import replace
 from unittest.mock import AsyncMock, Mock
 
 import pytest
 
 from app.access.records.peers import Question, Report
+from app.access.records.store import keys_of
+from app.access.rules.facts import content_id
 from app.cache import advertised
+from app.content.digest import Digest
 from app.content.key import ContentKey
 from app.content.names import Name, Resolution
 from app.errors import SourceUnavailable
@@ -21,6 +25,7 @@ from app.swarm.policy import Bitfields, Delays, LiveMembers, Ranking
 from app.swarm.policy.deadline import RESPONSE_SECONDS, RESPONSE_SECONDS_MIN
 from app.swarm.policy.owners import chunk_hash
 from peerd_gossip import key_hash
+from tests.support import made
 from tests.support.virtual_time import in_virtual_time
 from tests.swarm.members import NAME, TAG, Gossip, members
 
@@ -103,6 +108,31 @@ async def test_late_holders_have_not_failed_while_all_responses_are_late() -> No
     assert await node.facts.first_report(QUESTION) == Report()
     assert node.clock() - began == pytest.approx(RESPONSE_SECONDS + RESPONSE_SECONDS_MIN)
     assert not node.ranking.failing()
+
+
+@pytest.mark.parametrize(
+    ("knowing", "is_apart", "has_copy"),
+    [
+        pytest.param(2, False, False, id="all know it in this repository, and so check the host themselves"),
+        pytest.param(1, False, True, id="one may have it from anywhere"),
+        pytest.param(2, True, True, id="their copies are apart"),
+    ],
+)
+async def test_silent_holders_split_a_crowd_only_if_their_copy_may_be_foreign(
+    knowing: int, is_apart: bool, has_copy: bool
+) -> None:
+    me, *holders = nodes = members(3)
+    digest = Digest.parse(made.digest_of(b"layer"))
+    question = replace(QUESTION, key=ContentKey.of_digest(digest))
+    copy = ContentKey.apart(digest, question.host) if is_apart else question.key
+    advertising = {key_hash(advertised.whole(copy)): holders}
+    advertising |= {key_hash(one): holders[:knowing] for one in keys_of(question.scope, content_id(question.key))}
+    rng, gossip = random.Random(1), Gossip(nodes)
+    gossip.holders = lambda key: advertising.get(key, [])
+    client = Mock(call=AsyncMock(side_effect=SourceUnavailable("timed out")))
+    peers = Peers(gossip, client, Ranking(float, rng), Bitfields(rng), metrics=Metrics(me.name))
+    facts = FactsClient(peers, lambda: LiveMembers.of(me, holders), client, Mock(), Mock())
+    assert await facts.reports(question) == Report(has_copy=has_copy)
 
 
 async def test_keepers_of_each_entry_are_asked_however_many_nodes_have_the_content() -> None:
