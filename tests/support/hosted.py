@@ -20,6 +20,10 @@ PEER_PORT = 5001
 GOSSIP_PORT = 5002
 SERF_PORT = 7946
 
+JOINED_WITHIN_SECONDS = 180.0
+"""A node that has missed the news of a join learns it in Serf's next full exchange. With over 32 members, those are a
+minute apart."""
+
 
 @contextmanager
 def running_hosted_nodes(
@@ -50,7 +54,8 @@ def running_hosted_nodes(
         for node in nodes.values():
             node.program.wait_until_ready()
         for node in nodes.values():
-            node.program.wait_until(partial(node.sees_alive, len(nodes)), f"seeing {len(nodes)} members alive")
+            sees_all = partial(node.sees_alive, len(nodes))
+            node.program.wait_until(sees_all, f"seeing {len(nodes)} members alive", seconds=JOINED_WITHIN_SECONDS)
         yield nodes
         with ThreadPoolExecutor(len(nodes)) as threads:  # One after another, a large cluster would take minutes.
             list(threads.map(end_node, nodes.values()))
