@@ -1,3 +1,3 @@
 """peerd: a peer-to-peer cache for container images, files and models."""
 
-__version__ = "0.8.0"
+__version__ = "0.9.0"

@@ -966,7 +966,7 @@ paths:
                 node:
                   name: node-a
                   zone: westeurope-1
-                  version: 0.8.0
+                  version: 0.9.0
                   state: ready
                   membership: serf
                   doors: { http: "127.0.0.1:5000", metrics: "0.0.0.0:5004", hub: null, peer: "10.1.0.4:5001", gossip: "10.1.0.4:5002" }
@@ -1013,7 +1013,7 @@ paths:
                     me: true
                     peer_address: "10.1.0.4:5001"
                     gossip_address: "10.1.0.4:5002"
-                    version: 0.8.0
+                    version: 0.9.0
                     keys: 138
                     filter_version: "1767225600000.2.17"
                     round_trip_seconds: null
@@ -1032,7 +1032,7 @@ paths:
                     me: false
                     peer_address: "10.1.0.5:5001"
                     gossip_address: "10.1.0.5:5002"
-                    version: 0.8.0
+                    version: 0.9.0
                     keys: 4211
                     filter_version: "1767225590000.5.3"
                     round_trip_seconds: 0.0011
@@ -1447,7 +1447,7 @@ paths:
                 retry: 2000
 
                 event: members
-                data: {"members": [{"name": "node-a", "zone": null, "state": "alive", "me": true, "peer_address": null, "gossip_address": null, "version": "0.8.0", "keys": 0, "round_trip_seconds": null}], "not_joined": []}
+                data: {"members": [{"name": "node-a", "zone": null, "state": "alive", "me": true, "peer_address": null, "gossip_address": null, "version": "0.9.0", "keys": 0, "round_trip_seconds": null}], "not_joined": []}
 
                 event: transfers
                 data: {"transfers": []}
