@@ -135,11 +135,13 @@ class FactsClient(AccessPeers):
     def _having_in_scope(self, question: Question) -> set[Member]:
         """Return the peers that advertise a verified copy of a digest, and know that it is in the scope.
 
-        Their copy is probably from the question's host, so their silence is no reason for a separate download. That is
-        safe, because they check the host when they are asked for a chunk (`Content.is_unproven`).
+        Their copy is probably from the question's host, unless they also have a separate one for it. So their silence
+        is no reason for a separate download. That is safe, because they check the host when they are asked for a chunk
+        (`Content.is_unproven`).
         """
-        knowing = self._knowing(question.scope, content_id(question.key))
-        return set(self.peers.advertising(_advertised([question.key]))).intersection(knowing)
+        apart = ContentKey.apart(Digest.parse(question.key.text), question.host)
+        having, having_apart = (set(self.peers.advertising(_advertised([key]))) for key in (question.key, apart))
+        return (having - having_apart).intersection(self._knowing(question.scope, content_id(question.key)))
 
     def _best(self, question: Question) -> list[Member]:
         """Return the few peers that are most likely to know about the content in this scope.

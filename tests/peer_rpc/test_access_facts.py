@@ -111,21 +111,22 @@ async def test_late_holders_have_not_failed_while_all_responses_are_late() -> No
 
 
 @pytest.mark.parametrize(
-    ("knowing", "is_apart", "has_copy"),
+    ("knowing", "copies", "has_copy"),
     [
-        pytest.param(2, False, False, id="all know it in this repository, and so check the host themselves"),
-        pytest.param(1, False, True, id="one may have it from anywhere"),
-        pytest.param(2, True, True, id="their copies are apart"),
+        pytest.param(2, ["verified"], False, id="all know it in this repository, and so check the host themselves"),
+        pytest.param(1, ["verified"], True, id="one may have it from anywhere"),
+        pytest.param(2, ["apart"], True, id="their copies are apart"),
+        pytest.param(2, ["verified", "apart"], True, id="they have it from another host, and from this one apart"),
     ],
 )
 async def test_silent_holders_split_a_crowd_only_if_their_copy_may_be_foreign(
-    knowing: int, is_apart: bool, has_copy: bool
+    knowing: int, copies: list[str], has_copy: bool
 ) -> None:
     me, *holders = nodes = members(3)
     digest = Digest.parse(made.digest_of(b"layer"))
     question = replace(QUESTION, key=ContentKey.of_digest(digest))
-    copy = ContentKey.apart(digest, question.host) if is_apart else question.key
-    advertising = {key_hash(advertised.whole(copy)): holders}
+    keys = {"verified": question.key, "apart": ContentKey.apart(digest, question.host)}
+    advertising = {key_hash(advertised.whole(keys[one])): holders for one in copies}
     advertising |= {key_hash(one): holders[:knowing] for one in keys_of(question.scope, content_id(question.key))}
     rng, gossip = random.Random(1), Gossip(nodes)
     gossip.holders = lambda key: advertising.get(key, [])
