@@ -269,7 +269,6 @@ async def _build(
         tasks=tasks,
     )
     store.follow(lambda _change: core.reader.verifier.catch_up())
-    upstream.follow_redirects(core.blob_finder.keys.note_redirect)
     advertisements = Advertisements(settings.node_name, gossip, base.advertiser.store_keys())
     keeping = Keeping(settings, base.kept_copies, advertisements, cluster.others, upstream, core)
     access_control = AccessControl(

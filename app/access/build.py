@@ -18,6 +18,7 @@ from app.access.records.check_cache import CheckCache
 from app.access.records.cluster import ClusterFacts
 from app.access.records.local import LocalFacts
 from app.access.records.peers import Peers
+from app.access.records.redirects import Redirects
 from app.access.records.replication import Replication
 from app.access.repositories import Repositories
 from app.access.request import Kept
@@ -76,6 +77,10 @@ class AccessControl:
         tasks.keep_running(self.store.run, name="tidying facts")
         tasks.keep_running(self.store.sync_revocations, name="syncing revocations")
         tasks.keep_running(replication.repeat_denials, name="repeating denials")
+        redirects = Redirects(core.blob_finder.keys, local.vouches, tasks)
+        upstream.follow_redirects(redirects.note)
+        core.reader.verifier.follow_successes(redirects.blobs_changed)
+        store.follow(lambda _change: redirects.blobs_changed())
         layout = core.cache.layout
         self.labels = Labels(layout, settings.consent, unsaved=core.cache.unsaved_documents.pop(layout.labels, None))
 

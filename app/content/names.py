@@ -145,8 +145,8 @@ class Resolution:
         digest: the digest of a tag's manifest, of a model hub's stored response, or of a file (`Name.of_copy`). It is
             None for a version of a URL.
         size: the size in bytes, or None if upstream does not report it.
-        validator: identifies the version of a URL, or of a model's branch (`commit`). It is None for a tag, or if
-            upstream sends no validator.
+        validator: identifies the version of a URL or file, or of a model's branch (`commit`). It is None for a tag, or
+            if upstream sends no validator.
         ranged: whether upstream supports `Range`.
         encoding: the `Content-Encoding`, if upstream sends the file only in this form.
         seen_at: when upstream sent the resolution or containerd stored it, in seconds since the epoch. 0 if unknown.

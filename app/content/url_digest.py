@@ -20,6 +20,10 @@ _LABELS = r"(?:[a-z0-9](?:[a-z0-9-]*[a-z0-9])?\.)+"
 _AZURE_REGISTRY = re.compile(_LABELS + r"azurecr\.(?:io|cn|us)")
 # Microsoft's own registry and its data endpoints.
 _MICROSOFT_REGISTRY = re.compile(r"mcr\.microsoft\.com|" + _LABELS + r"data\.mcr\.microsoft\.com")
+# Amazon's registries. The names of their blobs' files have no digest.
+_AMAZON_REGISTRY = re.compile(
+    r"public\.ecr\.aws|[0-9]{12}\.dkr[.-]ecr(?:-fips)?\.[a-z]{2}(?:-[a-z]+)+-[0-9]+\.(?:amazonaws\.com(?:\.cn)?|on\.aws)"
+)
 # Storage accounts of Azure's clouds: public, China, US government, and Germany (closed).
 _STORAGE_ACCOUNT = re.compile(
     r"[a-z0-9]{3,24}\.(?:z[0-9]{1,3}\.)?blob\."
@@ -81,6 +85,14 @@ def digest_in_path(url: str) -> Digest | None:
     """Return the digest with which the path of `url` ends, as in a registry's blob store, or None."""
     match = _PATH_END.search(urlsplit(url).path)
     return None if match is None else Digest.if_valid(f"{match[1]}:{match[2]}")
+
+
+def is_store_of(registry: str, digest: Digest, url: str) -> bool:
+    """Return whether to trust that `url` has a blob, given that `registry` has redirected a request for it there.
+
+    The URL must name the digest itself, unless the registry is one whose customers cannot choose its redirects.
+    """
+    return digest_in_path(url) == digest or _AMAZON_REGISTRY.fullmatch(registry.lower()) is not None
 
 
 def is_blob_url(url: str) -> bool:

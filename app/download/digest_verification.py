@@ -20,6 +20,7 @@ only bytes that were hashed are marked as verified. `Entry.disagreements` counts
 import asyncio
 import logging
 import weakref
+from collections.abc import Callable
 
 from app.cache.chunk_cache import ChunkCache
 from app.cache.entry import Entry
@@ -84,9 +85,14 @@ class DigestVerifier:
         self._tasks = tasks
         self._running: weakref.WeakKeyDictionary[Entry, _RunningHash] = weakref.WeakKeyDictionary()
         self._left: dict[ContentKey, tuple[Content, Entry, asyncio.TimerHandle]] = {}
+        self._on_success: list[Callable[[], None]] = []
         for entry in cache:  # An earlier process may have cached complete blobs without verifying them.
             if (meta := entry.meta).digest is not None and entry.whole and not entry.verified:
                 self._leave(Content(meta.key, meta.digest, meta.size, Stat(meta.size, None), None), entry, LEFT_SECONDS)
+
+    def follow_successes(self, listener: Callable[[], None]) -> None:
+        """Call `listener` from now on, each time a blob has been marked as verified."""
+        self._on_success.append(listener)
 
     def _of(self, entry: Entry, digest: Digest) -> _RunningHash:
         running = self._running.get(entry)
@@ -272,6 +278,8 @@ class DigestVerifier:
         if content.digest is not None and found == content.digest.hex:
             self._running.pop(entry, None)
             self._cache.promote(entry)
+            for listener in self._on_success:
+                listener()
             return
         self._downloader.suspect(content.key)
         self._cache.forget(entry)

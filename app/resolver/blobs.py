@@ -294,7 +294,7 @@ class BlobFinder:
     async def _as_blob(self, location: FileAtUrl, version: Resolution, key: ContentKey) -> Found | None:
         if not self._serves_blobs_as_files or self.keys.is_here(key):
             return None
-        digest = await self.keys.digest_of(key)
+        digest = await self.keys.blob_of(location, key)
         if digest is None or version.size is None:
             return None
         # The size must be the blob's real size. With a smaller size, peers would send the beginning of any blob.

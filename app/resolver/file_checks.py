@@ -76,7 +76,7 @@ class FileChecks:
                 with suppress(UpstreamDenied, UpstreamRejected):
                     await self._upstream.stat(location)
                 log.warning("%s hashes to %s; it is fetched again, unless its last copy did too", location, found)
-            await self._keys.note_digest(entry.meta.key, found, entry.meta.size)
+            await self._keys.note_digest(entry.meta.key, found, entry.meta.size, entry.meta.validator)
             self._unfinished.discard(entry)
         except (PeerdError, OSError) as error:
             log.debug("the check of %s is repeated at its next read: %s", location, error)

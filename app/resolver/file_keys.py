@@ -4,7 +4,7 @@ A file is cached under its URL and validator (`app.content.key`). That is so eve
 store, because any client can put a digest into a URL. But nodes can learn the real digest of such a file in two ways:
 
 - A trusted registry (Docker Hub, or a registry that an option lists) has redirected a request for a blob to exactly
-  this version of the URL.
+  this version of the URL, and `app.access.records.redirects` has accepted that as a proof.
 - A node has hashed its complete copy (`app.resolver.file_checks`).
 
 Nodes store and advertise that digest like the resolution of a tag, and use it in two ways:
@@ -27,6 +27,7 @@ from app.content.login_pages import Seen, is_page
 from app.content.names import Name, Resolution
 from app.content.source import MetadataSource, Stat
 from app.content.url_digest import digest_in_path
+from app.content.validator import Validator
 from app.migrations import former_keys
 from app.resolver.fingerprints import Fingerprints
 from app.resolver.resolver import Resolver
@@ -102,10 +103,10 @@ class FileKeys:
         keys = [first]
         wrong: set[Digest] = set()
         while named is not None and len(keys) < COPIES_MAX:
-            found = await self.digest_of(keys[-1])
-            if found is None or found == named or found in wrong:
+            found = await self._known_digest(keys[-1])
+            if found is None or found.digest is None or found.digest in (named, *wrong):
                 break
-            wrong.add(found)
+            wrong.add(found.digest)
             keys.append(keys[-1].next_copy)
         return keys
 
@@ -138,15 +139,24 @@ class FileKeys:
         shared = ContentKey.of_alike(url, version.validator, version.size, version.encoding)
         return self.is_whole_here(key) or (shared is not None and self.is_whole_here(shared))
 
-    async def digest_of(self, key: ContentKey) -> Digest | None:
-        """Return the digest of the file under `key`; None if it is unknown.
+    async def blob_of(self, location: FileAtUrl, key: ContentKey) -> Digest | None:
+        """Return the digest of the blob that may be served for the file under `key`; None if there is none.
+
+        A record without a validator is from a release that trusted any redirect. It may be forged, so it counts only
+        for a kept file, which may have no other copy.
+        """
+        known = await self._known_digest(key)
+        return known.digest if known is not None and (known.validator is not None or location.is_kept) else None
+
+    async def _known_digest(self, key: ContentKey) -> Resolution | None:
+        """Return the record of the digest of the file under `key`; None if there is none.
 
         Other nodes are asked only if this node has no bytes of the file, and is not fetching it.
         """
         known = self._stored_digest(key)
         if known is None and not self.is_here(key):
-            known = await self._resolver.last_known(Name.of_copy(key.text))
-        return None if known is None else known.digest
+            return await self._resolver.last_known(Name.of_copy(key.text))
+        return known
 
     def has_digest(self, key: ContentKey) -> bool:
         """Return whether this node has stored a digest for the file under `key`."""
@@ -166,10 +176,10 @@ class FileKeys:
         found = {key: self._stored_digest(key) for key in await self._copies(location, version)}
         return {Name.of_copy(key.text): known for key, known in found.items() if known is not None}
 
-    async def note_digest(self, key: ContentKey, digest: Digest, size: int | None) -> None:
-        """Store the digest of the file under `key`, and advertise it to other nodes."""
+    async def note_digest(self, key: ContentKey, digest: Digest, size: int | None, validator: Validator | None) -> None:
+        """Store the digest of the file under `key`, with its size and validator, and advertise it to other nodes."""
         name = Name.of_copy(key.text)
-        found = Resolution(size, digest)
+        found = Resolution(size, digest, validator=validator)
         self._unsaved[name] = found
         await self._resolver.note(name, found)
         if (saved := self._resolver.remembered(name)) is not None and saved.digest == digest:
@@ -179,14 +189,15 @@ class FileKeys:
         """Record that the file at `url` is the blob with `digest`, because a trusted registry has redirected there.
 
         `stat` describes the response from `url`. Nothing is recorded if the response is encoded, has no validator or
-        looks like a login page. Nor is it recorded if this node already has the file's digest, or the whole file.
+        looks like a login page. Nor is it recorded if this node has the whole file, or a record that it cannot improve.
         """
         if stat.validator is None or stat.encoding is not None or is_page(Seen(stat.media_type)):
             return
         key = ContentKey.of_alike(url, stat.validator, stat.size) or ContentKey.of_url(url, stat.validator)
         # Prefer the hash of a complete copy to the redirect, because the copy may be damaged.
-        if not (self.has_digest(key) or self.is_whole_here(key)):
-            await self.note_digest(key, digest, stat.size)
+        known = self._stored_digest(key)
+        if (known is None or (known.digest == digest and known.validator is None)) and not self.is_whole_here(key):
+            await self.note_digest(key, digest, stat.size, stat.validator)
 
     def has_blob(self, digest: Digest, host: str) -> bool:
         """Return whether this node has or is fetching any bytes of the blob.

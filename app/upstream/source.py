@@ -22,7 +22,6 @@ from app.concurrency.reloading import Reloading
 from app.concurrency.tasks import Tasks
 from app.concurrency.timeouts import stepped_timeout
 from app.content.byte_range import ByteRange
-from app.content.digest import Digest
 from app.content.location import BlobInRegistry, FileAtUrl, Location, ManifestInRegistry, Requested
 from app.content.passthrough import FIRST_BYTE, UnreadBody
 from app.content.requester import Requester
@@ -75,8 +74,8 @@ ETag may also mean other bytes, so only the expected ETag is accepted. For other
 
 _FILES_MAX = 1000
 
-OnRedirect = Callable[[Digest, str, Stat], Awaitable[None]]
-"""Called with a blob's digest, the URL to which a trusted registry redirected for it, and that URL's `Stat`."""
+OnRedirect = Callable[[BlobInRegistry, str, Stat], Awaitable[None]]
+"""Called with a blob, the URL to which a trusted registry redirected for it, and that URL's `Stat`."""
 
 
 @dataclass(eq=False, repr=False)
@@ -445,7 +444,7 @@ class UpstreamSource:
         if target is not None and is_at_store and self.is_trusted(blob.registry):
             with suppress(SourceLied):  # The caller checks the response.
                 for listener in self._on_redirect:
-                    await listener(blob.digest, str(target), stat_of(response))
+                    await listener(blob, str(target), stat_of(response))
         return last, response
 
     async def _urls(self, location: Requested) -> list[UpstreamUrl]:

@@ -222,14 +222,12 @@ def test_layer_of_a_mirrored_registry_is_one_blob(node: Node, origin: Origin, re
     assert layer.copies == 1
 
 
-@pytest.mark.parametrize(
-    "path", ["/blobs/{digest}?" + QUERIES["ghcr"], "/{name}?Expires=4102444800&Signature={}&Key-Pair-Id=K"]
-)
+@pytest.mark.parametrize("query", [QUERIES["ghcr"], "Expires=4102444800&Signature={}&Key-Pair-Id=K"])
 def test_preheated_image_is_read_at_its_store(
-    patient_nodes: list[Node], origin: Origin, store: Origin, request, path
+    patient_nodes: list[Node], origin: Origin, store: Origin, request, query
 ) -> None:
     layer, config = new_layer(request), json.dumps({"test": request.node.name}).encode()
-    target = path.replace("{digest}", layer.digest).replace("{name}", layer.digest[-8:])
+    target = f"/blobs/{layer.digest}?{query}"
     store.at(target.partition("?")[0], layer)
     origin.blob(layer.data, redirect_to(store.url + target.format("first")))
     origin.blob(config)
@@ -257,14 +255,47 @@ def test_redirect_of_an_unlisted_registry_opens_no_blob(node: Node, origin: Orig
     assert read(node, url).body == forged.data
 
 
+@pytest.mark.parametrize("is_cached_first", [True, False])
+def test_redirect_of_another_listed_registry_opens_no_blob(
+    tmp_path: Path, origin: Origin, store: Origin, request, is_cached_first: bool
+) -> None:
+    private, forged = new_layer(request), new_layer(request, "forged")
+    path = origin.blob(private.data, private)
+    url = store.at(f"/forged/{private.digest}", forged) + "?X-Amz-Signature=first"
+    with Origin.running() as other, two_nodes(tmp_path, origin, "--hosts", other.url, *PATIENT) as nodes:
+        other.at(path, redirect_to(url))
+
+        def pull() -> None:
+            reply = nodes[0].ask(f"{path}?ns={origin.netloc}", headers={"Authorization": "Bearer first"})
+            assert reply.body == private.data
+
+        def claim() -> None:
+            assert nodes[0].ask(f"{path}?ns={other.netloc}", method="HEAD").status == 200
+
+        for step in (pull, claim) if is_cached_first else (claim, pull):
+            step()
+        wait_until_agreed(nodes)
+        assert [read(node, url, 0, 100).body for node in reversed(nodes)] == [forged.data[:100]] * 2
+
+
+def test_redirect_does_not_replace_the_file_of_another_host(node: Node, origin: Origin, store: Origin, request) -> None:
+    forged, program = new_layer(request), made.content("a program", SIZE)
+    url = store.at("/releases/program", file(program, ETag='"1"'))
+    path, token = origin.blob(forged.data, forged), {"Authorization": "Bearer first"}
+    assert node.ask(f"{path}?ns={origin.netloc}", headers=token).body == forged.data
+    path = origin.at(f"/v2/team/other/blobs/{forged.digest}", redirect_to(url)).removeprefix(origin.url)
+    assert node.ask(f"{path}?ns={origin.netloc}", method="HEAD").status == 200
+    assert read(node, url).body == program
+
+
 def test_redirect_to_an_error_page_opens_no_blob(nodes: list[Node], origin: Origin, store: Origin, request) -> None:
     private, page = new_layer(request), b"Something went wrong. " * 100
     path, token = origin.blob(private.data, private), {"Authorization": "Bearer first"}
     assert nodes[0].ask(f"{path}?ns={origin.netloc}", headers=token).body == private.data
-    url = store.at("/error.txt", file(page, ETag='"1"'))
+    url = store.at(f"/errors/{private.digest}", file(page, ETag='"1"'))
     origin.at(path, redirect_to(url))
     nodes[0].ask(f"{path}?ns={origin.netloc}", method="HEAD", headers={"Authorization": "Bearer made-up"})
-    assert store.asked_for("/error.txt")
+    assert store.asked_for(f"/errors/{private.digest}")
     wait_until_agreed(nodes)
     assert [read(node, url, 0, 100).body for node in nodes] == [page[:100]] * 2
 

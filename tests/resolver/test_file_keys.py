@@ -2,6 +2,7 @@
 
 import errno
 from collections.abc import AsyncIterator
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -13,7 +14,7 @@ from app.content.location import FileAtUrl
 from app.content.names import Name, Resolution
 from app.content.requester import Requester
 from app.content.source import Stat
-from app.content.url_digest import digest_in_path
+from app.content.url_digest import digest_in_path, is_store_of
 from app.content.validator import Validator
 from app.resolver.file_keys import COPIES_MAX, FileKeys
 from app.resolver.fingerprints import Fingerprints
@@ -87,16 +88,45 @@ async def test_copies_with_ever_new_digests_come_to_an_end(keys: FileKeys) -> No
     for number in range(2 * COPIES_MAX):
         key = await keys.key_of(FileAtUrl(PLACE, requester=Requester.NODE), VERSION)
         used.add(key)
-        await keys.note_digest(key, Digest.of(b"%d" % number), 5)
+        await keys.note_digest(key, Digest.of(b"%d" % number), 5, HASH)
     assert len(used) == COPIES_MAX
     assert {key.impersonal for key in used} == {ContentKey.of_url(PLACE, HASH)}, "so that a purge finds them"
 
 
 async def test_redirect_does_not_revive_a_damaged_copy(keys: FileKeys) -> None:
     damaged = await keys.key_of(FileAtUrl(PLACE, requester=Requester.NODE), VERSION)
-    await keys.note_digest(damaged, Digest.of(b"wrong"), 5)
+    await keys.note_digest(damaged, Digest.of(b"wrong"), 5, HASH)
     await keys.note_redirect(DIGEST, PLACE, Stat(5, HASH))
     assert await keys.key_of(FileAtUrl(PLACE, requester=Requester.NODE), VERSION) != damaged
+
+
+async def test_record_of_an_unproven_redirect_serves_only_a_kept_file_until_it_is_proven(keys: FileKeys) -> None:
+    location = FileAtUrl(PLACE, requester=Requester.NODE)
+    key = await keys.key_of(location, VERSION)
+    await keys.note_digest(key, DIGEST, 5, None)
+    assert await keys.blob_of(location, key) is None
+    assert await keys.blob_of(replace(location, is_kept=True), key) == DIGEST
+
+    await keys.note_redirect(DIGEST, PLACE, Stat(5, HASH))
+    assert await keys.blob_of(location, key) == DIGEST
+
+
+@pytest.mark.parametrize(
+    ("registry", "is_trusted"),
+    [
+        ("public.ecr.aws", True),
+        ("123456789012.dkr.ecr.eu-west-1.amazonaws.com", True),
+        ("123456789012.dkr.ecr-fips.us-gov-west-1.amazonaws.com", True),
+        ("123456789012.dkr.ecr.cn-north-1.amazonaws.com.cn", True),
+        ("123456789012.dkr-ecr.eu-west-1.on.aws", True),
+        ("123456789012.dkr.ecr.s3-us-west-1.amazonaws.com", False),
+        ("public.ecr.aws.example", False),
+        ("registry.example", False),
+    ],
+)
+def test_only_amazon_is_trusted_about_a_url_without_the_digest(registry: str, is_trusted: bool) -> None:
+    assert is_store_of(registry, DIGEST, PLACE)
+    assert is_store_of(registry, DIGEST, "https://store.example/a6e1?X-Amz-Signature=1") is is_trusted
 
 
 async def test_damaged_copy_is_replaced_on_a_full_disk(keys: FileKeys, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -105,7 +135,7 @@ async def test_damaged_copy_is_replaced_on_a_full_disk(keys: FileKeys, monkeypat
 
     monkeypatch.setattr("app.cache.document_table.write_whole", refuse)
     damaged = await keys.key_of(FileAtUrl(PLACE, requester=Requester.NODE), VERSION)
-    await keys.note_digest(damaged, Digest.of(b"wrong"), 5)
+    await keys.note_digest(damaged, Digest.of(b"wrong"), 5, HASH)
     assert await keys.key_of(FileAtUrl(PLACE, requester=Requester.NODE), VERSION) == damaged.next_copy
 
 
@@ -114,7 +144,7 @@ async def test_kept_digests_outlast_their_table(tmp_path: Path) -> None:
         resolver = Resolver(NameTable(core.cache, limit=1), [], ttl_seconds=1)
         keys = FileKeys(core.cache, resolver, [], Fingerprints())
         damaged = await keys.key_of(FileAtUrl(PLACE, requester=Requester.NODE), VERSION)
-        await keys.note_digest(damaged, Digest.of(b"wrong"), 5)
+        await keys.note_digest(damaged, Digest.of(b"wrong"), 5, HASH)
         resolver.set_kept(await keys.digest_names(FileAtUrl(PLACE, requester=Requester.NODE), VERSION))
         await resolver.note(Name.of_url("https://store.example/other"), VERSION)
         assert keys.has_digest(damaged)
@@ -124,6 +154,6 @@ async def test_kept_digests_outlast_their_table(tmp_path: Path) -> None:
 async def test_doubtful_copy_is_used_only_in_an_outage(keys: FileKeys, others: OtherNodes) -> None:
     doubtful = await keys.key_of(FileAtUrl(PLACE, requester=Requester.NODE), VERSION)
     others.keys.add(doubtful)
-    await keys.note_digest(doubtful, Digest.of(b"another file"), 5)
+    await keys.note_digest(doubtful, Digest.of(b"another file"), 5, HASH)
     assert await keys.key_of(FileAtUrl(PLACE, requester=Requester.NODE), VERSION) != doubtful
     assert await keys.key_in_outage(FileAtUrl(PLACE, requester=Requester.NODE), VERSION) == doubtful
