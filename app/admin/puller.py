@@ -379,7 +379,8 @@ class Puller:
                 errors.append(error)
             else:
                 await self._check_cached(planned, found)
-                if found.content.digest is None:  # It was read as a plain file, so nothing shows that it is the layer.
+                # A URL may have been read as a plain file, or as another blob. Nothing then shows that it is the layer.
+                if found.content.digest != planned.location.digest:
                     job.parts.pop(str(planned.location.digest), None)
                 elif isinstance(location, FileAtUrl) and isinstance(planned.location, BlobInRegistry):
                     self._access.share_foreign_layer(planned.location, location, found)

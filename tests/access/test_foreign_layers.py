@@ -71,6 +71,30 @@ def test_url_with_other_bytes_does_not_expose_a_private_layer(world: World, tmp_
         assert gets(node, blob_in("alice/app", private), ALICE) == private
 
 
+def test_url_that_stands_for_another_blob_does_not_expose_a_private_layer(world: World, tmp_path: Path) -> None:
+    private = world.images["alice/app"].layer
+    other = bytes(len(private))
+    encodings: list[dict[str, str]] = []
+
+    async def stored(asked: Asked, wire: Wire) -> None:
+        await file(other, ETag='"1"', **(encodings.pop() if encodings else {}))(asked, wire)
+
+    url = world.origin.at(f"/store/{made.digest_of(other)}", stored)
+    world.origin.blob(other, always(response(307, Location=url)))
+    push(world, private, url)
+    write_list(keep_file := tmp_path / "keep.yaml", [])
+    with local_node(tmp_path, *world.options, *NOW, "--keep-file", str(keep_file)) as node:
+        assert gets(node, blob_in("alice/app", private), ALICE) == private
+        assert gets(node, blob_in("team/app", other)) == other
+        encodings.append({"Content_Encoding": "gzip"})  # So that the node reads the URL as a file, without the digest.
+
+        kept_bytes = keep(node, keep_file)
+
+        assert not encodings
+        assert gets(node, blob_in("team/app", private)) is None
+        assert kept_bytes < len(private)
+
+
 @pytest.mark.parametrize("place", ["the registry's API", "the registry's host", "another host"])
 def test_honest_layer_is_downloaded_once_and_kept(world: World, tmp_path: Path, place: str) -> None:
     layer = made.content(place, 20_000)
