@@ -143,10 +143,16 @@ class FileKeys:
         """Return the digest of the blob that may be served for the file under `key`; None if there is none.
 
         A record without a validator is from a release that trusted any redirect. It may be forged, so it counts only
-        for a kept file, which may have no other copy.
+        for a kept file, which may have no other copy. A peer may have a proven record instead.
         """
+
+        async def counts(record: Resolution) -> bool:
+            return record.validator is not None or location.is_kept
+
         known = await self._known_digest(key)
-        return known.digest if known is not None and (known.validator is not None or location.is_kept) else None
+        if known is not None and not await counts(known):
+            known = await self._resolver.last_known(Name.of_copy(key.text), counts)
+        return None if known is None else known.digest
 
     async def _known_digest(self, key: ContentKey) -> Resolution | None:
         """Return the record of the digest of the file under `key`; None if there is none.

@@ -111,6 +111,14 @@ async def test_record_of_an_unproven_redirect_serves_only_a_kept_file_until_it_i
     assert await keys.blob_of(location, key) == DIGEST
 
 
+async def test_proven_record_of_a_peer_replaces_an_unproven_one(keys: FileKeys, others: OtherNodes) -> None:
+    location = FileAtUrl(PLACE, requester=Requester.NODE)
+    key = await keys.key_of(location, VERSION)
+    await keys.note_digest(key, DIGEST, 5, None)
+    others.names[Name.of_copy(key.text)] = Resolution(5, DIGEST, validator=HASH)
+    assert await keys.blob_of(location, key) == DIGEST
+
+
 @pytest.mark.parametrize(
     ("registry", "is_trusted"),
     [
