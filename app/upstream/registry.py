@@ -519,9 +519,13 @@ class Registries:
         # Remember a 401 for the whole repository, because containerd's first request for each layer has no credential.
         # Lists are exempt, because a registry may deny lists to clients that may pull.
         if location.authorization is None and not isinstance(location, ListInRegistry):
-            key = self._tokens.key(scope), scope.url.target.rsplit("/", 2)[0], scope.login.stops_at_challenge
-            breakers = self._retries.breakers
-            return await breakers.unless_failed(key, UpstreamDenied, ask_as_client, asks_anew=scope.login.is_new)
+            repository = self._tokens.key(scope), scope.url.target.rsplit("/", 2)[0]
+            key, breakers = (repository, scope.login.stops_at_challenge), self._retries.breakers
+            result = await breakers.unless_failed(key, UpstreamDenied, ask_as_client, asks_anew=scope.login.is_new)
+            # A success without a token also ends the denial of the requests that would fetch one.
+            if scope.login.stops_at_challenge:
+                breakers.forget_failure((repository, False))
+            return result
         try:
             return await ask_as_client()
         except UpstreamDenied as denial:

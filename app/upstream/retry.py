@@ -155,7 +155,7 @@ class CircuitBreakers:
         may have more permissions. `asks_anew` forgets the remembered error first.
         """
         if asks_anew:
-            self._failures.pop(key, None)
+            self.forget_failure(key)
         if (known := self._failures.get(key)) is not None:
             raise repeated(*known, now=self._clock())
         try:
@@ -164,6 +164,10 @@ class CircuitBreakers:
             if not isinstance(error, UpstreamDenied) or error.status == 401:  # A 403 may apply to a single image.
                 self._failures[key] = without_frames(error), self._clock()
             raise
+
+    def forget_failure(self, key: Hashable) -> None:
+        """Forget the error that `unless_failed` has remembered under `key`, if there is one."""
+        self._failures.pop(key, None)
 
 
 # Statuses that mean that only this request has failed, so that a retry often succeeds. Cloudflare responds with 520 to

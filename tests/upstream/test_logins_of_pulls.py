@@ -12,7 +12,7 @@ from app.errors import LoginWanted, PeerdError, UpstreamDenied, UpstreamDown
 from app.upstream.lookup_progress import LookupProgress, follow
 from tests.support.ports import free_port
 from tests.upstream.conversation import Asked, Wire, response
-from tests.upstream.registry import Registry, TokenServer, basic, blob, manifest
+from tests.upstream.registry import BLOB, Registry, TokenServer, basic, blob, manifest
 
 NAME, SECRET = "example.local", basic("pod")
 TOKENS = {f"Bearer token-{number}" for number in range(1, 5)}
@@ -44,6 +44,17 @@ async def test_pull_gets_no_denial_from_memory(with_tokens) -> None:
     with pytest.raises(UpstreamDenied):
         await source.manifest_stat(beginning(), client_only=True)
     await source.manifest_stat(beginning(), client_only=True)
+
+
+async def test_pull_that_needs_no_login_gets_no_denial_of_a_layer_from_memory(with_tokens) -> None:
+    registry = Registry(accepts=set())
+    source, _, _ = await with_tokens(TokenServer(), registry)
+    registry.challenge = 'Basic realm="registry"'
+    with pytest.raises(UpstreamDenied):
+        await source.stat(blob(NAME), client_only=True)
+    registry.accepts = None
+    await source.manifest_stat(BEFORE_LOGIN, client_only=True)
+    assert (await source.stat(blob(NAME), client_only=True)).size == len(BLOB)
 
 
 async def test_challenge_is_remembered_for_a_minute(with_tokens, time) -> None:

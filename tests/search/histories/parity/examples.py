@@ -317,6 +317,15 @@ EXAMPLES = {
         has_tokens=False,
         tried_in=(DROPS,),
     ),
+    "repository-is-public-again-just-after-a-denial": _history(
+        _start("c", "cloud", f"{BLUE}:all"),
+        _step("start_pods_around", "c", None, f"{FREE}:all", 0.16, "make_private", FREE),
+        _step("make_public", FREE),
+        _start("c", None, f"{FREE}:all"),
+        nodes="abcd",
+        asks_few=True,
+        has_tokens=False,
+    ),
     "page-follows-the-denial-of-a-file": _history(
         _step("download", "a", None, FILE),
         _step("make_private", repository_of(FILE), then=6.5),
