@@ -21,6 +21,7 @@ from app.content.names import Resolution
 from app.content.requester import Requester
 from app.content.validator import Validator
 from app.errors import PeerdError, Unobtainable, UpstreamUnavailable
+from app.hub.formats import repository_scope
 from app.hub.listing import ListedFile
 from app.hub.metadata_cache import FILES_REMEMBERED
 from app.hub.response import HubResponse
@@ -106,7 +107,8 @@ class HubFiles:
         """
         location = self.location(file)
         if location.digest is not None:
-            return await self._blob_finder.find(location)
+            scope = repository_scope(self._source.url, file.target)
+            return await self.access.find_in_model(location, location.digest, scope)
         if location.size is None:
             return await self.access.find(location)
         key = ContentKey.of_url(location.url, Validator(file.response.headers["etag"], None, None))

@@ -172,7 +172,9 @@ class BlobFinder:
     ) -> Found:
         is_private = isinstance(location, FileAtUrl) and location.is_private
         claimed = (ContentKey.of_private if is_private else ContentKey.of_unverified)(digest, location.host)
-        keys = [ContentKey.apart(digest, apart)] if apart else [ContentKey.of_digest(digest), claimed]
+        keys = [ContentKey.of_digest(digest), claimed]
+        if apart:  # A private key is already the host's own, and must stay out of reach of the host's other URLs.
+            keys = [claimed if is_private else ContentKey.apart(digest, apart)]
         for key in keys:
             entry = self.cache.get(key)
             if entry is not None and entry.is_deleted():

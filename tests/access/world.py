@@ -51,8 +51,8 @@ class Image:
     layer: bytes
 
     @classmethod
-    def of(cls, name: str) -> Image:
-        layer = made.content(name, 20_000)
+    def of(cls, name: str, size: int = 20_000) -> Image:
+        layer = made.content(name, size)
         return cls(document(config=descriptor(CONFIG, layer), layers=[descriptor(LAYER, layer)]), layer)
 
     @property

@@ -12,7 +12,7 @@ from cachetools import LRUCache
 
 from app.access.checks.authorizer import Authorizer
 from app.access.checks.header_variants import Variants
-from app.access.checks.lookups import LookupContext, ResolvedFile
+from app.access.checks.lookups import BlobLookup, LookupContext, ResolvedFile
 from app.access.checks.requests import Requests
 from app.access.checks.tags import Staleness, Tags
 from app.access.records.peers import Question
@@ -95,6 +95,16 @@ class ContentAccess:
             authorized = found.content.location  # This lacks the client's headers if they do not matter.
             self._labels.add(label, is_anonymous=isinstance(authorized, FileAtUrl) and authorized.is_anonymous)
         return found
+
+    async def find_in_model(self, location: FileAtUrl, digest: Digest, scope: Name) -> Found:
+        """Find a file by the digest that its hub has reported. The caller must have authorized the client.
+
+        A hub can report any digest, so a cached copy is used only if it may be served for the hub's host.
+        """
+        if not self._policy.guards_digests:
+            return await self._blob_finder.find(location)
+        lookup = BlobLookup(self.requests.context, location, digest, scope, is_listed=True)
+        return await lookup.find(ContentVersion(lookup.key, None))
 
     def activity(self, location: BlobInRegistry | ManifestInRegistry) -> object:
         """Return a value that changes whenever a request of the same pull probes upstream or begins to wait for it.

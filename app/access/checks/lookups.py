@@ -155,7 +155,7 @@ class ManifestLookup(ByDigest[ManifestInRegistry, ManifestStat, FoundManifest]):
 
 
 class BlobLookup(ByDigest[Location, Stat, Found]):
-    """The lookup for a blob, or for a file whose URL contains its digest.
+    """The lookup for a blob, or for a file whose digest is in its URL or comes from its hub.
 
     `is_listed` says whether an option lists the host. Any other host may be a server that the client itself runs.
     """
@@ -187,17 +187,21 @@ class BlobLookup(ByDigest[Location, Stat, Found]):
         finder, host = self._context.blob_finder, self._location.host
         find = partial(finder.find, self._location, reported=version.details)
         if finder.cache.get(ContentKey.apart(self._digest, host)) is not None:
-            return await find(apart=host)
+            return _unproven(await find(apart=host))
         facts = self._context.authorizer.facts
         origin = await facts.origin(self._question)
         if not origin.is_vouched and (origin.has_copy or not self._is_listed):
-            return await find(apart=host)
+            return _unproven(await find(apart=host))
         found = await find()
         facts.local.note_use(
             self._question, is_here=found.entry is not None and found.entry.whole, is_vouched=origin.is_vouched
         )
         is_proven = origin.is_vouched or (found.entry is not None and found.entry.verified)
-        return found if is_proven else replace(found, content=replace(found.content, is_unproven=True))
+        return found if is_proven else _unproven(found)
+
+
+def _unproven(found: Found) -> Found:
+    return replace(found, content=replace(found.content, is_unproven=True))
 
 
 @dataclass(frozen=True, slots=True)
