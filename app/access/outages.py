@@ -28,7 +28,7 @@ from app.access.rules.decision import Denied
 from app.concurrency.single_flight import mark_retrieved
 from app.concurrency.tasks import Tasks
 from app.content.location import BlobInRegistry, FileAtUrl, Requested
-from app.errors import PeerdError, UpstreamUnavailable, anew, without_frames
+from app.errors import PeerdError, UpstreamDown, UpstreamUnavailable, anew, without_frames
 from app.response_outcome import ClientLeft, cause_of
 from app.upstream.lookup_progress import LookupProgress, Probed, follow
 
@@ -195,6 +195,8 @@ class OutageDetector:
         self._tasks = tasks
         self._clock = clock
         self._down_hosts: TTLCache[str, bool] = TTLCache(REMEMBERED_MAX, KNOWN_SECONDS, clock)
+        # Hosts at which a request has recently timed out, and which have not responded since.
+        self._hanging_hosts: TTLCache[str, None] = TTLCache(REMEMBERED_MAX, KNOWN_SECONDS, clock)
         # Requests that recently timed out, and whether that was an outage.
         self._hung: TTLCache[Hashable, bool] = TTLCache(REMEMBERED_MAX, KNOWN_SECONDS, clock)
         self._served: TTLCache[Hashable, tuple[Fallback[Any], PeerdError]] = TTLCache(
@@ -283,7 +285,7 @@ class OutageDetector:
         node would not notice such silence after a 429, because it then pauses its ordinary requests.
         """
         if not fallback.is_kept:
-            return await self._probe(location) is Probed.DOWN
+            return await self._is_down_or_hanging(location)
         self._activity[step.pull] = self._clock()
         try:
             async with asyncio.timeout(fallback.silent_seconds):
@@ -293,6 +295,15 @@ class OutageDetector:
         finally:
             self._activity[step.pull] = self._clock()
 
+    async def _is_down_or_hanging(self, location: Requested) -> bool:
+        """Probe upstream, and return whether it is down.
+
+        A silent probe alone shows only that upstream is slow, and a timeout alone may be due to one client's
+        credential. Both together show that upstream hangs for everybody.
+        """
+        probed = await self._probe(location)
+        return probed is Probed.DOWN or (probed is Probed.SILENT and location.host in self._hanging_hosts)
+
     async def _ask[T](
         self, request: Hashable, location: Requested, ask: Callable[[], Awaitable[T]], progress: LookupProgress
     ) -> T:
@@ -301,6 +312,7 @@ class OutageDetector:
             # as for a public layer.
             if progress.responded_at >= began:
                 self._down_hosts.pop(location.host, None)
+                self._hanging_hosts.pop(location.host, None)
             self._hung.pop(request, None)
             self._served.pop(request, None)
 
@@ -311,6 +323,8 @@ class OutageDetector:
         except NoUsableResponse as failure:
             if self._clock() - began >= SILENT_SECONDS:
                 self._hung[request] = failure.is_outage
+                if isinstance(failure.error, UpstreamDown):
+                    self._hanging_hosts[location.host] = None
             raise
         except asyncio.CancelledError:
             if self._clock() - began >= BACKGROUND_SECONDS:
@@ -345,8 +359,8 @@ class OutageDetector:
         # A server that accepts connections and hangs is only known to be down after a request has timed out.
         was_outage = None if was_down or fallback.is_kept else self._hung.get(wait.request)
         if fallback.needs_outage and not fallback.is_kept:
-            is_outage = was_outage or await _unless_done(asking, self._probe(location)) is Probed.DOWN
-            return is_outage and not asking.done()
+            is_outage = was_outage or await _unless_done(asking, self._is_down_or_hanging(location))
+            return bool(is_outage) and not asking.done()
         is_silent = self._is_silent(step) and (step.has_digest or fallback.is_kept) and not was_down
         if is_silent or was_outage is not None:  # Upstream may have recovered.
             await self._wait_until(asking, lambda: wait.began + KNOWN_PROBE_SECONDS, step.pull)
@@ -389,6 +403,8 @@ class OutageDetector:
             self._down_hosts[location.host] = True
         else:
             self._down_hosts.pop(location.host, None)
+        if probed is Probed.UP:
+            self._hanging_hosts.pop(location.host, None)
         return probed
 
     def _continue[T](self, asking: asyncio.Task[T]) -> None:

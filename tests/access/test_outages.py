@@ -29,11 +29,16 @@ MIRROR_TIMEOUT = 5
 
 @dataclass
 class Upstream:
-    """Ends each request after `seconds`, with `error` if there is one. `drops_packets`: also those of probes."""
+    """Ends each request after `seconds`, with `error` if there is one.
+
+    `drops_packets` and `ignores_probes` say what happens to probes. With `has_credential`, no error proves an outage.
+    """
 
     seconds: float = 0.0
     error: PeerdError | None = None
     drops_packets: bool = False
+    ignores_probes: bool = False
+    has_credential: bool = False
     peer_delay: float = 0.0
     ended: int = 0
     tasks: Tasks = field(default_factory=Tasks)
@@ -45,14 +50,16 @@ class Upstream:
         )
 
     async def _probe(self, _location: object, seconds: float) -> Probed:
-        await asyncio.sleep(seconds if self.drops_packets else 0.1)
-        return Probed.DOWN if self.drops_packets else Probed.UP
+        await asyncio.sleep(seconds if self.drops_packets or self.ignores_probes else 0.1)
+        return Probed.DOWN if self.drops_packets else Probed.SILENT if self.ignores_probes else Probed.UP
 
     async def _ask(self) -> str:
         await asyncio.sleep(self.seconds)
         self.ended += 1
         if isinstance(self.error, UpstreamUnavailable):
-            raise NoUsableResponse(self.error, is_outage=isinstance(self.error, UpstreamDown))
+            raise NoUsableResponse(
+                self.error, is_outage=isinstance(self.error, UpstreamDown) and not self.has_credential
+            )
         if self.error is not None:
             raise self.error
         return "fresh"
@@ -114,6 +121,25 @@ async def test_probe_does_not_add_to_the_wait_for_a_silent_server() -> None:
 async def test_server_that_hangs_is_down_after_one_time_out() -> None:
     upstream = Upstream(30, DOWN)
     assert [await upstream.get(needs_outage=True) for _ in range(2)] == [("old", 30), ("old", 1)]
+
+
+@in_virtual_time
+async def test_server_that_hangs_for_a_credential_and_for_probes_is_down_until_it_responds() -> None:
+    upstream = Upstream(30, DOWN, ignores_probes=True, has_credential=True)
+    assert [await upstream.get(needs_outage=True, request=one) for one in ("manifest", "layer")] == [
+        ("old", 32),
+        ("old", 3),
+    ]
+    upstream.ignores_probes, upstream.seconds, upstream.error = False, 4, None
+    assert await upstream.get(needs_outage=True, request="recovered") == ("fresh", 4)
+    upstream.ignores_probes = True
+    assert await upstream.get(needs_outage=True, request="merely slow") == ("fresh", 4)
+
+
+@in_virtual_time
+async def test_server_that_hangs_only_for_one_credential_is_not_down() -> None:
+    upstream = Upstream(30, DOWN, has_credential=True)
+    assert [(await upstream.get(needs_outage=True))[0] for _ in range(2)] == ["UpstreamDown"] * 2
 
 
 @in_virtual_time

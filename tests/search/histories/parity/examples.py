@@ -389,6 +389,13 @@ EXAMPLES = {
         _step("read", "a", "ann", GROUPED, FREE, "local"),
         with_credential="abc",
     ),
+    "pod-with-a-secret-pulls-an-import-while-the-registry-hangs": _history(
+        _step("import_image", "a", UNKNOWN_TAG, then=4),
+        _start("b", None, PUBLIC, 4),
+        _step("outage", HANGS),
+        _start("c", "bob", UNKNOWN_TAG),
+        is_air_gapped=True,
+    ),
     "file-and-model-change": _history(
         *(_step("download", ALL, None, tag) for tag in (FILE, MODEL)),
         _step("push", FILE),

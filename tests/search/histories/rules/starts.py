@@ -126,7 +126,7 @@ class Starts:
             rows[Row.PUBLIC] = first_of(
                 {
                     Limit.ONLY_RATE_LIMITED: is_past and outage in ("429", FIREWALL),
-                    Limit.HANGS_FOR_EACH_LAYER: is_past and outage == HANGS,
+                    Limit.FIRST_TIMEOUT: is_past and outage == HANGS,
                 }
             )
         by_secret = [one for one in pulled if one.secret and one.secret == pull.visit.user]
