@@ -299,7 +299,7 @@ class OutageDetector:
         """Probe upstream, and return whether it is down.
 
         A silent probe alone shows only that upstream is slow, and a timeout alone may be due to one client's
-        credential. Both together show that upstream hangs for everybody.
+        credential. Both together show that upstream hangs for all clients.
         """
         probed = await self._probe(location)
         return probed is Probed.DOWN or (probed is Probed.SILENT and location.host in self._hanging_hosts)
