@@ -8,6 +8,7 @@ if it has a digest. A foreign layer (one that is hosted outside the registry) is
 
 import asyncio
 import logging
+from collections import defaultdict
 from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import aclosing, contextmanager, suppress
 from dataclasses import dataclass, field, replace
@@ -71,6 +72,7 @@ class _PlannedDownload:
     """A blob or file that a job has to download.
 
     Attributes:
+        part: the content ID under which `PullJob.parts` lists it.
         urls: for a foreign layer, the URLs to try if the registry does not have it.
         model: for a file of a model, the `HubFiles` object that reads it, and the file's description.
         positions: the indexes of the job's references that need this download.
@@ -79,6 +81,7 @@ class _PlannedDownload:
     """
 
     location: Location
+    part: str
     size: int
     urls: tuple[FileAtUrl, ...] = ()
     model: tuple[HubFiles, HubFile] | None = None
@@ -218,9 +221,11 @@ class Puller:
             planned = await self.plan(job)
             job.total = job.done + sum(one.size for one in planned)
             slots = asyncio.Semaphore(PARALLEL_DOWNLOADS)
+            # A second host of the same digest must find the first host's copy, or it would get no copy of its own.
+            turns = defaultdict[str, asyncio.Lock](asyncio.Lock)
             async with asyncio.TaskGroup() as tasks:
                 for one in planned:
-                    tasks.create_task(self._fetch(job, one, slots), name=f"pull {one.location}")
+                    tasks.create_task(self._fetch(job, one, turns[one.part], slots), name=f"pull {one.location}")
             self._fail_evicted(job, planned)
         except asyncio.CancelledError:
             job.fail(positions, PeerdError("the node was stopped"))
@@ -239,12 +244,12 @@ class Puller:
         This fills in `job.versions` and `job.parts`, but downloads only manifests and metadata. Errors are recorded in
         the job.
         """
-        planned: dict[Location | ContentKey, _PlannedDownload] = {}
+        planned: dict[tuple[str, str, ContentKey | None], _PlannedDownload] = {}
         for position, text in enumerate(job.instruction.references):
             try:
                 for one in await self._plan_reference(job, text):
-                    # Images share layers: download each digest only once.
-                    first = planned.setdefault(one.key or one.location, one)
+                    # Images share layers: download each digest only once from each host.
+                    first = planned.setdefault((one.part, one.location.host, one.key), one)
                     first.positions.add(position)
                     if isinstance(one.location, BlobInRegistry) and one.location != first.location and not one.urls:
                         await self._find(job, one)  # The registry must confirm the layer for each repository.
@@ -285,7 +290,7 @@ class Puller:
             version = replace(_resolution_of(found.content), seen_at=found.seen_at, headers=found.content.stat.headers)
             job.names[Name.of_url(file.url)] = version.lasting
             job.names |= await self._access.digest_names(location, version)
-        return _PlannedDownload(location, found.content.size)
+        return _PlannedDownload(location, content_id(found.content), found.content.size)
 
     async def _plan_model(self, job: PullJob, text: str, reference: ModelReference) -> list[_PlannedDownload]:
         tree = parse_target(reference.files)
@@ -317,7 +322,8 @@ class Puller:
                 job.names |= hub.metadata.commit_names(tree, files[0].target, is_private=is_private)
         job.parts |= {content_id(content): content.size for _, content in found}
         return [
-            _PlannedDownload(hub.files.location(file), content.size, model=(hub.files, file)) for file, content in found
+            _PlannedDownload(hub.files.location(file), content_id(content), content.size, model=(hub.files, file))
+            for file, content in found
         ]
 
     async def _plan_image(self, job: PullJob, image: ImageReference) -> list[_PlannedDownload]:
@@ -334,12 +340,16 @@ class Puller:
                 job.versions.append(str(found.digest))
             walk.read(found.data, found.media_type)
         job.parts |= {str(digest): blob.size for digest, blob in walk.blobs.items()}
-        return [_PlannedDownload(blob.location, blob.size, blob.urls) for blob in walk.blobs.values()]
+        return [
+            _PlannedDownload(blob.location, str(digest), blob.size, blob.urls) for digest, blob in walk.blobs.items()
+        ]
 
     # Downloading
 
-    async def _fetch(self, job: PullJob, planned: _PlannedDownload, slots: asyncio.Semaphore) -> None:
-        async with slots:
+    async def _fetch(
+        self, job: PullJob, planned: _PlannedDownload, turn: asyncio.Lock, slots: asyncio.Semaphore
+    ) -> None:
+        async with turn, slots:
             try:
                 if planned.urls:
                     await self._fetch_foreign(job, planned)
@@ -435,6 +445,9 @@ class Puller:
                             pass
 
     async def _check_cached(self, planned: _PlannedDownload, found: Found) -> None:
+        # Otherwise a kept copy would take another host's cached blob for the part that this host has only claimed.
+        if not planned.urls and Digest.if_valid(planned.part) and content_id(found.content) != planned.part:
+            raise ContentError(f"{planned.location} is no longer sent as {planned.part}")
         await self._access.at_rest(found)
         if error := self._shortfall(found.content):
             raise error
@@ -450,7 +463,8 @@ class Puller:
     def _shortfall(self, content: Content) -> NotCached | None:
         """Return a NotCached error if the content is not completely in the cache, and otherwise None."""
         verified = self._cache.get(ContentKey.of_digest(content.digest)) if content.digest else None
-        entry = verified or self._cache.get(content.key)
+        own = self._cache.get(content.key)
+        entry = (verified or own) if content.key.is_promoted else (own or verified)
         if entry is None or not entry.whole:
             cached = entry.held_bytes if entry is not None else 0
             return NotCached(

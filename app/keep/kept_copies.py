@@ -275,14 +275,15 @@ class KeptCopies:
         if old is not None and old.parts == kept_copy.parts:
             keys = old.keys
         else:
+            # A digest may have copies from several hosts. All count, because any of them may be the one that is served.
             found = {
-                entry.meta.content_id: entry.meta.key.text
+                entry.meta.key.text: entry.meta.content_id
                 for entry in self._cache
                 if entry.meta.content_id in kept_copy.parts and entry.owned and advertised.is_whole(entry)
             }
-            if missing := kept_copy.parts.keys() - found:
+            if missing := kept_copy.parts.keys() - found.values():
                 raise NotCached(f"{min(missing)} did not stay in the cache; free space on its disk")
-            keys = tuple(found.values())
+            keys = tuple(found)
         self._change(goal_id, replace(kept_copy, keys=keys))
         self._protect()
 

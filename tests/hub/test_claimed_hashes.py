@@ -1,7 +1,11 @@
 """A hub can list any hash. Like a registry's word, its word covers only the bytes that it sends itself."""
 
+import gzip
+import hashlib
+import json
 from collections.abc import Iterator
 from contextlib import suppress
+from itertools import chain, repeat
 from pathlib import Path
 
 import pytest
@@ -9,10 +13,12 @@ import pytest
 from tests.access.token_registry import Pull, TokenRegistry
 from tests.access.world import ALICE, Image
 from tests.hub.conftest import TOKEN
+from tests.hub.test_commands import peerd
 from tests.support import made
 from tests.support.hub import LARGE_BYTES, Hub, running_hub
-from tests.support.nodes import PATIENT, Node, running_nodes, wait_until_agreed
-from tests.support.origin import Origin
+from tests.support.nodes import PATIENT, Node, running_alone, running_nodes, wait_until_agreed
+from tests.support.origin import Origin, always, file
+from tests.upstream.conversation import Asked, Wire, response
 
 pytestmark = pytest.mark.system
 
@@ -81,3 +87,52 @@ def test_two_hubs_with_the_same_file_send_one_copy_each_and_both_outlast_an_outa
         own.failing = 503
         load(nodes[2])
         assert [hub.copies(files["w.bin"]) for hub in (first, own)] == [1, 1]
+
+
+@TOKENS
+def test_preheat_takes_a_file_from_each_hub_that_has_it(
+    tmp_path: Path, own: Hub, tokens: frozenset[str] | None
+) -> None:
+    weights = made.content("weights", LARGE_BYTES)
+    with running_hub() as first, running_alone(tmp_path, *hub_options(hf=first, own=own)) as node:
+        first.repository("org/model").push({"w.bin": weights})
+        own.repository("org/model", tokens=tokens).push({"w.bin": weights})
+        preheat = peerd(node, "preheat", "hf://org/model", "own://org/model", token=TOKEN)
+        assert preheat.returncode == 0, preheat.stderr
+        assert [hub.copies(weights) for hub in (first, own)] == [1, 1]
+        first.failing = own.failing = 503
+        for name in ("hf", "own"):
+            assert received(node, f"/{name}/org/model/resolve/main/w.bin", {}) == weights
+
+
+@pytest.mark.parametrize(
+    ("names", "cause"),
+    [(["encoded", "plain"], "hashes to"), (["changing"], "no longer sent as")],
+    ids=["two files", "one file changes"],
+)
+def test_download_fails_unless_a_hub_sends_each_digest_that_it_has_claimed(
+    tmp_path: Path, origin: Origin, names: list[str], cause: str
+) -> None:
+    """An encoded file is cached by its URL. A kept copy must not take a cached layer for the digest instead."""
+    image, commit = Image.of("private"), "c" * 40
+    registry = TokenRegistry(origin, rights={ALICE: {"red/app"}})
+    registry.push("red/app", image)
+    plain, encoded = file(bytes(len(image.layer))), file(gzip.compress(b"x"), Content_Encoding="gzip", ETag='"1"')
+    versions = chain([plain], repeat(encoded))
+
+    async def changing(asked: Asked, wire: Wire) -> None:
+        await next(versions)(asked, wire)
+
+    files = {"plain": plain, "encoded": encoded, "changing": changing}
+    # With an empty directory, the list seems incomplete, so the hashes come from the headers.
+    listed = [{"type": "directory", "path": "d"}, *({"type": "file", "path": name, "size": 1} for name in names)]
+    claim = {"X_Linked_Etag": f'"{hashlib.sha256(image.layer).hexdigest()}"', "X_Repo_Commit": commit}
+    with Origin.running() as hub, running_alone(tmp_path, *registry.options, "--hub", f"hf={hub.url}") as node:
+        assert Pull(node, "red/app", ALICE).image() == image
+        hub.at(f"/api/models/org/m/revision/{commit}", always(response(200, json.dumps({"sha": commit}).encode())))
+        hub.at(f"/api/models/org/m/tree/{commit}", always(response(200, json.dumps(listed).encode())))
+        for name in names:
+            hub.at(f"/org/m/resolve/{commit}/{name}", always(response(302, Location=f"{hub.url}/{name}", **claim)))
+            hub.at(f"/{name}", files[name])
+        preheat = peerd(node, "preheat", f"hf://org/m@{commit}")
+        assert (preheat.returncode, cause in preheat.stderr) == (1, True), preheat.stderr

@@ -13,6 +13,7 @@ from app.cache.chunk_cache import TRUST_SECONDS, UNREADABLE_SECONDS, ChunkCache
 from app.cache.layout import Layout, Meta, write_whole
 from app.cache.small_content import store
 from app.concurrency.tasks import Tasks
+from app.content.digest import Digest
 from app.content.key import ContentKey
 from app.errors import ContentError
 from app.keep import kept_copies
@@ -32,6 +33,18 @@ def keep_files(cache: ChunkCache, count: int) -> KeptCopies:
             store(cache, Meta(ContentKey(key), 1, CHUNK), b"x")
         held.put("goal", KeptCopy("1", 0.0, parts))
     return held
+
+
+async def test_kept_copy_includes_the_copies_of_a_digest_from_all_hosts(tmp_path: Path) -> None:
+    digest = Digest.of(b"x")
+    keys = [ContentKey.apart(digest, "hub.test"), ContentKey.of_digest(digest)]
+    async with running_core(tmp_path, []) as core:
+        served, _ = (store(core.cache, Meta(key, 1, CHUNK, digest), b"x") for key in keys)
+        held = KeptCopies(core.cache, {})
+        held.put("goal", KeptCopy("1", 0.0, {str(digest): 1}))
+        assert held.whole("goal") is not None
+        core.cache.forget(served)
+        assert held.whole("goal") is None
 
 
 async def test_small_files_count_with_their_folders(tmp_path: Path) -> None:
