@@ -330,7 +330,7 @@ class FileLookup(UpstreamLookup[ResolvedFile]):
         self, asked: FileAtUrl, resolution: Resolution, key: ContentKey | None
     ) -> ContentVersion[ResolvedFile]:
         response_date = self._blob_finder.resolver.response_date(resolution)
-        may_be_page = key is None and is_html(resolution.media_type)
+        may_be_page = is_html(resolution.media_type)
         return ContentVersion(
             key, ResolvedFile(asked, resolution), response_date=response_date, may_be_page=may_be_page
         )

@@ -206,7 +206,7 @@ class ClusterFacts:
     ) -> None:
         """Record that upstream has authorized an identity to read a version."""
         scope = request.scope
-        if version.may_be_page or (version.key is None and not self.of(scope)):
+        if version.key is None and (version.may_be_page or not self.of(scope)):
             return
         client = await self.principals(request, identity, is_accepted=True)
         known = self.of(scope)
@@ -227,7 +227,8 @@ class ClusterFacts:
             facts += [Contains(content, one, date, version.size, host) for one in viewers]
             if request.location.requester is Requester.POD:
                 facts.append(Contains(content, client.presented, date, to_pod=True))
-        shows_access = content and needed_credential and request.parent and not request.parent.may_stay_public
+        is_private_file = content and needed_credential and not version.may_be_page
+        shows_access = is_private_file and request.parent and not request.parent.may_stay_public
         if shows_access and client.parent is not None and self.of(request.repository).denies(client.parent):
             self._store.add(request.repository, [Verdict(client.parent, Outcome.ALLOWED, date, client.user)])
             self.replication.note_news(request.repository)

@@ -682,6 +682,16 @@ EXAMPLES = {
         has_tokens=True,
         tried_in=(DROPS,),
     ),
+    "revoked-token-gets-a-maintenance-page-for-a-file-of-its-model": _history(
+        GATE,
+        _step("pull", "c", "alice", MODEL, then=0.5),
+        _step("revoke", "alice", then=6),
+        _step("pull", "c", "alice", MODEL, then=0.5),
+        _step("outage", PAGE, then=2),
+        _step("read", "c", "alice", MODEL, then=0.5),
+        _step("outage", "502", then=6),
+        _step("pull", "c", "alice", MODEL),
+    ),
     **ABOUT_STARTS,
     **ABOUT_PARITY,
 }
