@@ -446,7 +446,7 @@ class Puller:
 
     async def _check_cached(self, planned: _PlannedDownload, found: Found) -> None:
         # Otherwise a kept copy would take another host's cached blob for the part that this host has only claimed.
-        if not planned.urls and Digest.if_valid(planned.part) and content_id(found.content) != planned.part:
+        if planned.location.digest and not planned.urls and content_id(found.content) != planned.part:
             raise ContentError(f"{planned.location} is no longer sent as {planned.part}")
         await self._access.at_rest(found)
         if error := self._shortfall(found.content):
