@@ -51,8 +51,7 @@ class ContentVersion[T]:
             requested by digest, or is not cached.
         is_public: whether the version is known to be a response to an anonymous request, without any fact.
         usable_until: after this time, in seconds since the epoch, upstream forbids serving the version as a fallback.
-        may_be_page: whether the response may be a login or maintenance page. It then says nothing about access to
-            other content.
+        may_be_page: whether the response may be a login or maintenance page. It then ends no denial.
     """
 
     key: ContentKey | None

@@ -27,7 +27,6 @@ _OF_BUCKETS = ("Link", "X-File-Mode", "X-Linked-Size", "X-Xet-Hash", "X-Xet-Refr
 hub's newer storage system, from other responses. It keeps them here because a bucket's files can be downloaded only
 through Xet."""
 
-_PAGE_ENDINGS = (".html", ".htm")
 _ABOUT_REPOSITORIES = ("api/models", "api/datasets", "api/spaces", "api/kernels")
 _EDITED_BYTES_MAX = 1 << 20
 
@@ -221,7 +220,7 @@ class HubSource:
             # without an ETag does not even come from a mirror, so only its media type is examined, not its bytes.
             is_expected = response.digest == known.digest if known is not None and known.status == 200 else None
             seen = Seen(media_type, (data or b"") if etag else None, is_expected)
-            self._refuse_page(target, seen, may_be_html=target.path.lower().endswith(_PAGE_ENDINGS))
+            self._refuse_page(target, seen, may_be_html=target.is_html_file)
         return response, data
 
     async def _small_file(

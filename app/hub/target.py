@@ -67,6 +67,11 @@ class Target:
         return self.service == "/revision/"
 
     @property
+    def is_html_file(self) -> bool:
+        """Whether this is a file whose name says that it is HTML, so that a login page could pass for it."""
+        return self.is_file and self.path.lower().endswith((".html", ".htm"))
+
+    @property
     def is_refs(self) -> bool:
         """Whether this is the list of branches and tags."""
         return self.service == "/refs"

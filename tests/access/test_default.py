@@ -17,6 +17,9 @@ from tests.support.oci import MANIFEST
 from tests.support.origin import always, file
 from tests.upstream.conversation import Asked, Wire, response
 
+LATER_SECONDS = 0.1
+"""A pause that gives the next verdict a later date, because a denial wins a tie."""
+
 
 def test_revoked_credential_stays_refused_in_an_outage(world: World, tmp_path: Path) -> None:
     private = {request: data for request, data in private_content(world).items() if request[1] != TOKEN}
@@ -62,6 +65,36 @@ def test_refused_credential_gets_the_denial_not_the_page_for_anonymous_clients(w
     world.origin.at("/files/report", script)
     with local_node(tmp_path, *world.options) as node:
         assert node.ask(f"/blobs/{world.origin.url}/files/report", headers={"Authorization": WRONG}).status == 401
+
+
+@pytest.mark.parametrize("was_denied", [False, True])
+def test_html_file_ends_no_denial_of_its_url(world: World, tmp_path: Path, was_denied: bool) -> None:
+    """It may be a static maintenance page. Other nodes would then serve the real file to the revoked credential."""
+    target, page = f"/blobs/{world.origin.url}/files/report", b"<html>Maintenance</html>"
+    with local_node(tmp_path, *world.options, *NOW) as node:
+        world.origin.at("/files/report", always(response(401 if was_denied else 500)))
+        assert gets(node, target, ALICE) is None
+        time.sleep(LATER_SECONDS)
+        world.origin.at("/files/report", file(page, Content_Type="text/html", ETag='"1"'))
+        assert gets(node, target, ALICE) == page
+        world.origin.at("/files/report", always(response(500)))
+        assert gets(node, target, ALICE) == (None if was_denied else page)
+
+
+@pytest.mark.parametrize(("name", "ends_denial"), [("config.json", True), ("index.html", False)])
+def test_html_file_ends_no_denial_of_its_model(world: World, tmp_path: Path, name: str, ends_denial: bool) -> None:
+    repository, weights = world.hub.repositories["org/gated"], world.models["gated"]
+    repository.push({"model.bin": weights, name: b"{}"})
+    world.hub.has_lists, tokens, other = False, repository.tokens, f"/hf/org/gated/resolve/main/{name}"
+    with local_node(tmp_path, *world.options, *NOW) as node:
+        assert gets(node, WEIGHTS.format("gated"), TOKEN) == weights
+        repository.tokens = frozenset()
+        assert gets(node, other, TOKEN) is None
+        time.sleep(LATER_SECONDS)
+        repository.tokens = tokens
+        assert gets(node, other, TOKEN) == b"{}"
+        world.cause("500")
+        assert gets(node, WEIGHTS.format("gated"), TOKEN) == (weights if ends_denial else None)
 
 
 def test_signed_file_from_consent_cluster_does_not_become_public(world: World, tmp_path: Path) -> None:

@@ -216,7 +216,11 @@ class ClusterFacts:
         is_about_scope = request.digest_version is None or isinstance(request.location, ManifestInRegistry)
         needed_credential = identity != ANONYMOUS and (known.denies(PUBLIC) or known.shown(content, PUBLIC) is None)
         outcome = Outcome.MEMBER if content and is_about_scope and needed_credential else Outcome.ALLOWED
-        facts: list[Fact] = [Verdict(one, outcome, date, client.user) for one in client.current]
+        # Only keepers can tell an HTML file from a maintenance page. Without a date, its verdict ends no denial.
+        is_in_doubt = version.may_be_page and scope not in self._kept.scopes()
+        facts: list[Fact] = [
+            Verdict(one, outcome, UNDATED if is_in_doubt else date, client.user) for one in client.current
+        ]
         was_refused = is_denied(Knowledge(content=content, facts=known), client)
         if content:
             host = self.local.host_id(request.location.host) if request.digest_version is not None else ""
