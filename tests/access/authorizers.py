@@ -39,9 +39,10 @@ from app.content.key import ContentKey
 from app.content.location import BlobInRegistry, ManifestInRegistry
 from app.content.names import Name
 from app.content.requester import Requester
-from app.content.source import ManifestStat, Stat
+from app.content.source import Content, ManifestStat, Stat
 from app.errors import ContentUnknown, PeerdError, UpstreamDenied, UpstreamDown
 from app.observability.metrics import Metrics
+from app.resolver.blobs import Found
 from app.upstream.auth.token import LoginState
 from app.upstream.lookup_progress import Probed
 from tests.access.world import basic
@@ -166,7 +167,14 @@ class Finder:
         return _FOUND
 
 
-_FOUND = Mock(data=bytes(SIZE), content=Mock(stat=Stat(SIZE, None)))
+@dataclass(frozen=True)
+class _Found(Found):
+    """Serves as a blob and as a manifest."""
+
+    data: bytes = bytes(SIZE)
+
+
+_FOUND = _Found(Content(ContentKey("url:any"), None, SIZE, Stat(SIZE, None), None), Mock())
 
 
 class _PlainFingerprints:

@@ -12,8 +12,8 @@ import pytest
 
 from tests.access.token_registry import Pull, TokenRegistry
 from tests.access.world import ALICE, Image
+from tests.hub.commands import peerd
 from tests.hub.conftest import TOKEN
-from tests.hub.test_commands import peerd
 from tests.support import made
 from tests.support.hub import LARGE_BYTES, Hub, running_hub
 from tests.support.nodes import PATIENT, Node, running_alone, running_nodes, wait_until_agreed

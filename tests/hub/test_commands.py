@@ -1,14 +1,12 @@
 """`peerd pull` and `peerd preheat` with models."""
 
 import json
-import os
 import random
-import subprocess
 from functools import partial
 
 import pytest
 
-from tests.support.forked import forked_peerd
+from tests.hub.commands import peerd
 from tests.support.hub import Hub
 from tests.support.nodes import Node
 
@@ -16,13 +14,6 @@ pytestmark = pytest.mark.system
 
 WEIGHTS = random.Random(2).randbytes(2 << 20)
 FILES = {"config.json": b"{}", "a b/c.txt": b"words", "d.txt": b"d", "model.safetensors": WEIGHTS}
-
-
-def peerd(node: Node, *arguments: str, token: str = "") -> subprocess.CompletedProcess[str]:
-    program = forked_peerd()
-    command = [program, *arguments, "--node", f"http://{node.netloc}", "--json"]
-    environment = {**os.environ, "HF_TOKEN": token, "HF_TOKEN_PATH": os.devnull}
-    return subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
 
 
 @pytest.mark.parametrize("kind", ["datasets", "spaces", "kernels"])
