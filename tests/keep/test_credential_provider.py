@@ -11,12 +11,15 @@ from tests.support.nodes import INSECURE, Node, end_node, joining, running_nodes
 from tests.support.oci import build_image
 from tests.support.providers import Plugin, response
 from tests.support.registry import AUTHORIZATION, PASSWORD, USER, running_registry
+from tests.support.waiting import WITHIN_SECONDS
 
 pytestmark = pytest.mark.system
 
 HOST = "cloud.test"
 KEPT = f"{HOST}/kept:1"
 IMAGE = build_image(seed="kept")
+CHALLENGE_SECONDS = 60
+"""How long a node repeats a registry's challenge from memory."""
 
 
 def statuses(node: Node, **headers: str) -> set[int]:
@@ -57,7 +60,11 @@ def test_node_without_a_password_gets_a_kept_image_only_in_an_outage(tmp_path: P
         same.wait_for_metric("peerd_findings", 1, kind="credential_provider", verdict="warning")
 
         registry.program.end()
-        same.program.wait_until(lambda: statuses(same) == {200}, "serving the image once it has forgotten the 401")
+        same.program.wait_until(
+            lambda: statuses(same) == {200},
+            "serving the image once it has forgotten the 401",
+            seconds=CHALLENGE_SECONDS + WITHIN_SECONDS,
+        )
         assert 200 not in statuses(other)
         (provider,) = usable_providers(working.config)
         for forged in (provider.identity, provider.identity.lstrip("\0")):
