@@ -2,6 +2,7 @@
 
 import itertools
 import re
+import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
@@ -16,6 +17,10 @@ from tests.e2e.pods import run_on, spec
 from tests.e2e.upstreams import MIB, Upstreams
 
 CA_AND_KEY = {"peerd-127.30.0.1.pem", ".peerd-127.30.0.1.key"}
+
+AFTER_ROLLOUT_SECONDS = 60
+"""The manual's pause before a takeover. The DaemonSet controller keeps only the earliest of its timers for
+`minReadySeconds`, so one that is left from the install can make it miss that the new pods have become available."""
 
 _numbers = itertools.count()
 
@@ -60,6 +65,8 @@ def test_upgrade_rollback_and_uninstall(
     cached = upstreams.push(f"quay.io/acme/cached-{takes_over:d}:1")
     peerd.run(f"preheat {cached.name}")
 
+    if takes_over:
+        time.sleep(AFTER_ROLLOUT_SECONDS)
     cluster.follow("docs/upgrading.md", "debug POD")
     values = Page.named("docs/upgrading.md").blocks("yaml")[0]
     # A takeover needs 35 seconds for each round, so it has only one.
