@@ -370,7 +370,7 @@ async def _build(
     if access_control.pod_access is not None:
         fast_path = FastPath(core.reader, transfers, metrics)
         seen_by_pods = replace(node, access=access_control.pod_access, skipped=None, fast_path=fast_path)
-    return node, seen_by_pods, cluster.listener(core, access_control, hubs, threads, calls)
+    return node, seen_by_pods, cluster.listener(core, access_control, threads, calls)
 
 
 def _warn(settings: Settings, metrics: Metrics) -> None:

@@ -37,7 +37,7 @@ LATER_MAX = 1.1
 SLOW_HOLDER_BYTES_PER_S, SLOW_HOLDER_SHARE_MAX, FURTHER_COPIES_MAX = 1e6, 0.3, 1.1
 
 SMALL_CHUNKS, COPIES_WITH_CPU_MAX = 64, 1.2
-LARGE_COPIES_MAX, TAG_REQUESTS_MAX = 1.01, 10
+LARGE_COPIES_MAX = 1.01
 SLOWEST_WITH_CPU_MAX = {300: 3.5, 1000: 5.0, math.inf: 12.0}
 """For up to this number of nodes."""
 
@@ -81,7 +81,7 @@ def main() -> int:
         # meanwhile.
         begun = [LINES[line](one, arguments.nodes, arguments.up_to) for one in runs for line in arguments.lines]
         met = [print_result() for print_result in begun]
-    columns = "scenario", "slowest node", "median node", "copies", "copies per zone", "tag requests"
+    columns = "scenario", "slowest node", "median node", "copies", "copies per zone"
     print_table(columns, (row for one in runs for row in one.table))
     return 0 if all(met) else 1
 
@@ -106,7 +106,7 @@ class Row:
         )
         times = (f"{one * outcome.line_seconds:.1f} s ({one:.2f})" for one in (outcome.slowest, outcome.median))
         copies = f"{outcome.upstream_copies:.2f}", f"{outcome.zone_copies:.2f}"
-        self.table.append((self.name, *times, *copies, str(outcome.tag_requests)))
+        self.table.append((self.name, *times, *copies))
         return outcome
 
 
@@ -312,10 +312,8 @@ def with_cpu(runs: Runs, count: int, note: str, slow: int = 0, killed: int = 0) 
 
     def print_result() -> bool:
         outcome, goal = row.print_result(), next(goal for most, goal in SLOWEST_WITH_CPU_MAX.items() if count <= most)
-        return (
-            check("time relative to the link", outcome.slowest, at_most=goal)
-            & check("copies without lost chunks", outcome.copies_without_losses, at_most=LARGE_COPIES_MAX)
-            & check("requests for the tag", outcome.tag_requests, at_most=TAG_REQUESTS_MAX)
+        return check("time relative to the link", outcome.slowest, at_most=goal) & check(
+            "copies without lost chunks", outcome.copies_without_losses, at_most=LARGE_COPIES_MAX
         )
 
     return print_result

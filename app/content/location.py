@@ -6,7 +6,6 @@ and do not appear in `repr`.
 
 from dataclasses import dataclass, field, replace
 from functools import cached_property
-from typing import Literal
 from urllib.parse import urlsplit
 
 from app.content.digest import Digest
@@ -195,25 +194,6 @@ class FileAtUrl:
 
     def __str__(self) -> str:
         return in_message(self.url)
-
-
-@dataclass(frozen=True, slots=True)
-class HubRequest:
-    """A request to a model hub about a repository.
-
-    Attributes:
-        hub: the hub's URL.
-        target: the path below that URL, with its query.
-        wants: the result that is needed. `commit` is the commit to which the revision in `target` resolves, `response`
-            is the hub's response itself, and `listing` is the list of all files.
-    """
-
-    hub: str
-    target: str
-    wants: Literal["commit", "response", "listing"]
-
-    def __str__(self) -> str:
-        return f"{self.hub}/{self.target.partition('?')[0]}"
 
 
 Location = BlobInRegistry | FileAtUrl

@@ -17,7 +17,7 @@ from app.content.digest import Digest
 from app.content.file_headers import Fields
 from app.content.freshness import Freshness
 from app.content.key import ContentKey
-from app.content.location import FileAtUrl, HubRequest, Location, ManifestInRegistry
+from app.content.location import FileAtUrl, Location, ManifestInRegistry
 from app.content.names import Name, Resolution
 from app.content.passthrough import UnreadBody
 from app.content.requester import Requester
@@ -371,19 +371,8 @@ class MetadataSource(Protocol):
         """Return what a tag or URL last resolved to. If this source is the peers, several may each give a result."""
 
 
-Named = ManifestInRegistry | FileAtUrl | HubRequest
-"""The locations that may refer to other content later: a tag, a URL or a request to a hub."""
-
-
 class RequestCollapser(Protocol):
-    """Lets a few peers ask upstream on behalf of all nodes, so that not every node sends the same request."""
-
-    async def resolve(self, name: Name, location: Named) -> Resolution | None:  # noqa: ARG002
-        """Return what a tag or URL resolves to now, if two peers have got the same result from upstream.
-
-        None means that this node must ask upstream itself.
-        """
-        return None
+    """Lets one peer download a manifest on behalf of all nodes, because registries limit these downloads."""
 
     async def manifest(self, location: ManifestInRegistry) -> tuple[bytes, str] | None:  # noqa: ARG002
         """Get a manifest by its digest from a peer, and return its unverified bytes and its media type.

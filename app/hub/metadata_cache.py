@@ -5,7 +5,6 @@ anonymous requests, and the private name is for what it gives to tokens. A name 
 commit, or the digest of the listing or response in the cache. This module does not decide who may read an item.
 """
 
-import asyncio
 import contextlib
 from collections.abc import AsyncIterator, Awaitable, Callable, Container, Iterable
 from dataclasses import dataclass, replace
@@ -23,10 +22,8 @@ from app.content.freshness import Reuse
 from app.content.json_text import parsed
 from app.content.key import ContentKey
 from app.content.keyed_hash import KeyedHash
-from app.content.location import HubRequest
 from app.content.names import Name, Resolution
-from app.content.source import NoCollapser, RequestCollapser
-from app.errors import BadRequest, SourceLied, UpstreamUnavailable
+from app.errors import SourceLied, UpstreamUnavailable
 from app.hub.formats import LISTING_TYPE, RESPONSE_TYPE, Kind, name_of, revision_of
 from app.hub.listing import FileListing, ListedFile, commit_in
 from app.hub.response import HEADER_BYTES_MAX, HubDenied, HubResponse, Streamed
@@ -48,9 +45,6 @@ because a list takes about 1 KB per file."""
 _UNLISTED_SECONDS = 300.0
 """How long a commit without a usable file list is not listed again, because that can take many requests. The hub is
 asked about each file meanwhile, so this time extends no permission."""
-
-_PEER_SECONDS = 60.0
-"""The timeout of a request that this node sends to the hub on behalf of a peer. The peer gives up earlier."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -82,8 +76,7 @@ class MetadataCache:
 
     Args:
         source: sends the requests to the hub.
-        core: provides the cache, the resolver and the request collapser. The collapser lets a few nodes send an
-            anonymous request to the hub on behalf of all nodes.
+        core: provides the cache and the resolver.
         documents: stores responses and listings.
         ttl_seconds: how long listings and responses about a commit's files are reused (`--consent-ttl`). A commit's
             files never change, but the permission to read them can. `--tag-ttl` applies instead to the commit of a
@@ -95,7 +88,6 @@ class MetadataCache:
         self._cache = core.cache
         self._resolver = core.resolver
         self._documents = documents
-        self._collapser = core.sources.collapser
         self._ttl_seconds = ttl_seconds
         self._hash = KeyedHash()
         self._files: LRUCache[Digest, HubResponse] = LRUCache(FILES_REMEMBERED)
@@ -106,21 +98,6 @@ class MetadataCache:
         if kind is NeedsNoToken or not self._ttl_seconds:  # A repository can become gated at any time.
             return now + self._ttl_seconds
         return now + max(self._ttl_seconds, _UNLISTED_SECONDS)
-
-    async def resolve(self, request: HubRequest, collapser: RequestCollapser) -> Resolution:
-        """Get metadata from the hub or the cache on behalf of a peer, without a token.
-
-        For each request, a few nodes ask the hub on behalf of the whole cluster, to reduce the load on the hub.
-        """
-        target = parse_target(request.target)
-        if target is None:
-            raise BadRequest(f"{request} is neither a file nor a page about a repository")
-        resolve = {"commit": self._commit, "response": self._response, "listing": self._listing}[request.wants]
-        try:
-            async with asyncio.timeout(_PEER_SECONDS):
-                return await resolve(target, None, collapser)
-        except TimeoutError:
-            raise UpstreamUnavailable(f"the hub did not answer for {request} within {_PEER_SECONDS:g} s") from None
 
     def knows_only_response(self, target: Target, *, has_token: bool) -> bool:
         """Return whether this node has stored the response for a target, but not the file list of its commit.
@@ -141,7 +118,7 @@ class MetadataCache:
 
     async def at_commit(self, target: Target, credential: str | None) -> Target:
         """Return the target with its branch or tag resolved to a commit."""
-        return target if target.is_pinned else _at(target, await self._commit(target, credential, self._collapser))
+        return target if target.is_pinned else _at(target, await self._commit(target, credential))
 
     async def last_commit(self, target: Target, *, is_private: bool) -> Target | None:
         """Return the target at the last commit that any node knows for its revision, or None if none is known."""
@@ -170,13 +147,12 @@ class MetadataCache:
         name = former_keys.commit_name(self._source.url, target.repository, target.revision, is_private=is_private)
         return self._resolver.remembered(name)
 
-    async def _commit(self, target: Target, credential: str | None, collapser: RequestCollapser) -> Resolution:
+    async def _commit(self, target: Target, credential: str | None) -> Resolution:
         async def ask() -> Resolution:
             return Resolution.of_commit(await self._source.commit(target, credential))
 
         name = self._commit_name(target, is_private=credential is not None)
-        request = HubRequest(self._source.url, str(target), "commit")
-        return await self._resolve(name, request, credential, ask, collapser, _has_commit, None)
+        return await self._resolve(name, target, credential, ask, None)
 
     # Listings
 
@@ -187,7 +163,7 @@ class MetadataCache:
             Unlisted, NeedsNoToken: see `HubSource.listing`. Unlisted is also raised if the stored listing cannot be
                 read.
         """
-        found = await self._listing(target, credential, self._collapser)
+        found = await self._listing(target, credential)
         if (listing := await self.read_listing(found, is_private=credential is not None)) is None:
             await self.expire("listing", target.tree, is_private=credential is not None)
             raise Unlisted("its list of files does not stay in the cache")
@@ -214,7 +190,7 @@ class MetadataCache:
         self._listings[found.digest] = listing
         return listing
 
-    async def _listing(self, target: Target, credential: str | None, collapser: RequestCollapser) -> Resolution:
+    async def _listing(self, target: Target, credential: str | None) -> Resolution:
         tree = target.tree
         is_private = credential is not None
         request_hash = self._hash.of(repr((str(tree), credential)))
@@ -241,12 +217,8 @@ class MetadataCache:
             self._listings[Digest.of(data)] = listing
             return self._store(data, LISTING_TYPE, is_private=is_private)
 
-        async def usable(found: Resolution) -> bool:
-            return await self.read_listing(found, is_private=is_private) is not None
-
         name = self._name("listing", tree, is_private=is_private)
-        request = HubRequest(self._source.url, str(tree), "listing")
-        return await self._resolve(name, request, credential, ask, collapser, usable, self._ttl_seconds)
+        return await self._resolve(name, tree, credential, ask, self._ttl_seconds)
 
     def _has(self, stored: Resolution, listing: FileListing, *, is_private: bool) -> bool:
         """Return whether `stored` refers to `listing`, and the cache still has that document."""
@@ -271,13 +243,12 @@ class MetadataCache:
 
         `listed` is the file's entry in the commit's file list. Passing it saves a `HEAD` request for a small file.
 
-        Set `replaces` if the stored response is wrong. This node then discards that response and asks the hub directly,
-        not through a peer.
+        Set `replaces` if the stored response is wrong. This node then discards that response and asks the hub again.
         """
         if replaces:
             await self._resolver.forget(self._name("response", target, is_private=credential is not None))
-        for collapser in (NoCollapser() if replaces else self._collapser, NoCollapser()):
-            found = await self._response(target, credential, collapser, listed)
+        for _ in range(2):  # The response in memory may be outdated, or evicted from the cache.
+            found = await self._response(target, credential, listed)
             stored = await self._read(found, is_private=credential is not None)
             if stored is not None and not (listed and listed.contradicts(stored.response)):
                 return stored, found
@@ -310,9 +281,7 @@ class MetadataCache:
         async with contextlib.aclosing(self._documents.iter_bytes(stored.entry, stored.body_start)) as body:
             yield Streamed(stored.response, stored.entry.meta.size - stored.body_start, body)
 
-    async def _response(
-        self, target: Target, credential: str | None, collapser: RequestCollapser, listed: ListedFile | None = None
-    ) -> Resolution:
+    async def _response(self, target: Target, credential: str | None, listed: ListedFile | None = None) -> Resolution:
         is_private = credential is not None
         name = self._name("response", target, is_private=is_private)
 
@@ -328,12 +297,8 @@ class MetadataCache:
                 self._files[Digest.of(data)] = response
             return self._store(data, RESPONSE_TYPE, is_private=is_private)
 
-        async def usable(found: Resolution) -> bool:
-            return await self._read(found, is_private=is_private) is not None
-
-        request = HubRequest(self._source.url, str(target), "response")
         seconds = None if target.is_description or target.is_refs else self._ttl_seconds
-        return await self._resolve(name, request, credential, ask, collapser, usable, seconds)
+        return await self._resolve(name, target, credential, ask, seconds)
 
     async def _ask_for_file(
         self, target: Target, credential: str | None, name: Name, listed: ListedFile | None
@@ -435,23 +400,14 @@ class MetadataCache:
     async def _resolve(
         self,
         name: Name,
-        request: HubRequest,
+        target: Target,
         credential: str | None,
         ask: Callable[[], Awaitable[Resolution]],
-        collapser: RequestCollapser,
-        usable: Callable[[Resolution], Awaitable[bool]],
         ttl_seconds: float | None,
     ) -> Resolution:
         try:
-            return await self._resolver.resolve(
-                name,
-                request,
-                ask,
-                collapser=collapser if credential is None else NoCollapser(),
-                credential=credential,
-                usable=usable,
-                reuse=None if ttl_seconds is None else Reuse(ttl_seconds),
-            )
+            reuse = None if ttl_seconds is None else Reuse(ttl_seconds)
+            return await self._resolver.resolve(name, str(target), ask, credential=credential, reuse=reuse)
         except HubDenied:
             if credential is None:
                 await self._resolver.forget(name)
@@ -476,10 +432,6 @@ class MetadataCache:
 
     def _key(self, digest: Digest, *, is_private: bool) -> ContentKey:
         return ContentKey.of_private(digest, self._source.host) if is_private else ContentKey.of_digest(digest)
-
-
-async def _has_commit(found: Resolution) -> bool:
-    return found.commit is not None
 
 
 def _at(target: Target, found: Resolution) -> Target:

@@ -21,7 +21,7 @@ from app.access.rules.facts import Fact, content_id
 from app.cache import advertised
 from app.content.digest import Digest
 from app.content.key import ContentKey
-from app.content.location import Requested
+from app.content.location import BlobInRegistry, ManifestInRegistry
 from app.content.names import Name
 from app.peer_rpc.calls import FACTS, PAGE
 from app.peer_rpc.documents import FactsMessage, KeptScope, PageFound
@@ -113,7 +113,7 @@ class FactsClient(AccessPeers):
         """See `Peers`."""
         return [member.name for member in self._knowing(scope, principal)]
 
-    async def public_facts(self, location: Requested) -> Sequence[Fact] | None:
+    async def public_facts(self, location: BlobInRegistry | ManifestInRegistry) -> Sequence[Fact] | None:
         """See `Peers`."""
         return await self.collapser.public_facts(location)
 

@@ -3,7 +3,7 @@
 import math
 import random
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from functools import partial
 
 from starlette.routing import Route
@@ -16,7 +16,6 @@ from app.concurrency.threads import Threads
 from app.containerd.store import ContainerdStore, SharedBlobs
 from app.download.bandwidth_limit import BandwidthLimit, BandwidthLimits, OwnSchedule, Scheduler
 from app.download.standalone_selector import StandaloneSelector
-from app.hub.hub import Hub
 from app.observability.metrics import Metrics
 from app.peer_rpc.access_facts import FactsClient, access_routes
 from app.peer_rpc.cluster_bandwidth import SharedSchedule, schedule_route
@@ -102,7 +101,7 @@ class Cluster:
             [store, peers],
             limits(SharedSchedule(swarm.live_members, client, self._ranking, self._schedule)),
             self._collapser,
-            partial(tell_replaced, gossip, swarm.live_members, self.others, tasks),
+            partial(tell_replaced, gossip, self.others, tasks),
             partial(find_trace, peers),
         )
 
@@ -110,7 +109,6 @@ class Cluster:
         self,
         core: Core,
         access_control: AccessControl,
-        hubs: Mapping[str, Hub],
         threads: Threads,
         more: Sequence[Route],
     ) -> App | None:
@@ -127,9 +125,7 @@ class Cluster:
 
         settings = self._settings
         downloader = core.reader.downloader
-        collapsing = CollapsingRoutes(
-            core.blob_finder, core.manifests, hubs.values(), access_control.own_access, self._collapser
-        )
+        collapsing = CollapsingRoutes(core.cache.clock, core.manifests, access_control.own_access, self._collapser)
         self._upstream.follow_results(collapsing.note_result)
         listener = PeerListener(
             core.cache,

@@ -100,4 +100,4 @@ SCHEDULE_KEY = chunk_hash("cluster-upstream-limit", 0)
 send their SCHEDULE calls to that node."""
 
 # These calls are no `Call`, because their responses have other formats: see `request_collapsing`.
-RESOLVE_PATH, MANIFEST_PATH, PUBLIC_PATH = "/resolution", "/manifest", "/public-facts"
+MANIFEST_PATH, PUBLIC_PATH = "/manifest", "/public-facts"

@@ -7,7 +7,6 @@ import json
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Annotated, Literal, NamedTuple, Self
-from urllib.parse import urlsplit
 
 from pydantic import Field, PlainSerializer, PlainValidator, StrictBool
 
@@ -17,10 +16,9 @@ from app.api.models import Finding, Item, Pull
 from app.content.byte_range import chunk_count
 from app.content.digest import Digest
 from app.content.json_text import Count, DigestText, Printable, json_fields, parsed, validated
-from app.content.location import BlobInRegistry, FileAtUrl, HubRequest, ManifestInRegistry, Requested
+from app.content.location import BlobInRegistry, ManifestInRegistry
 from app.content.reference import ALL_FILES, FileSelection
 from app.content.requester import Requester
-from app.content.source import Named
 from app.observability.formats import BlobDownload, Totals, bytes_per_bit
 from app.observability.upstream_copies import CONTENTS_REPORTED_MAX, NAME_LENGTH_MAX, Received
 from app.swarm import protocol
@@ -511,58 +509,32 @@ class BookedTime(Document):
     granted: StrictBool
 
 
-class NameQuestion(protocol.Document):
-    """Asks a peer to ask upstream on this node's behalf (see `request_collapsing`).
+class PartQuestion(protocol.Document):
+    """Asks a peer to request a blob or manifest from a registry on this node's behalf (see `request_collapsing`).
 
     `hops` is positive if the peer may forward the request to further nodes. The other fields describe the content
-    (`location_fields`).
+    (`location_fields`): a blob has a `digest`, and a manifest has its digest in `reference`.
     """
 
     hops: int
-    file_url: str = ""
-    digest: str | None = None
-    registry: str = ""
-    repository: str = ""
+    registry: str
+    repository: str
+    digest: str = ""
     reference: str = ""
     tag: str | None = None
-    hub: str = ""
-    target: str | None = None
-    wants: Literal["commit", "response", "listing"] | None = None
 
-    @property
-    def host(self) -> str:
-        """The upstream that the peer must reach."""
-        return self.registry or urlsplit(self.file_url or self.hub).netloc
-
-    def location(self) -> Named | Requested:
-        """Return the location that the request is about.
-
-        Raises ValueError if a field is missing, and BadRequest if a digest is invalid.
-        """
-        digest = None if self.digest is None else Digest.parse(self.digest)
-        if self.file_url:
-            return FileAtUrl(self.file_url, digest, requester=Requester.NODE)
-        if self.hub and self.target is not None and self.wants:
-            return HubRequest(self.hub, self.target, self.wants)
-        if not (self.registry and self.repository and (digest or self.reference)):
-            raise ValueError("the location is incomplete")
-        if digest is not None:
+    def location(self) -> BlobInRegistry | ManifestInRegistry:
+        """Return the location that the request is about. Raises BadRequest if it has no valid digest."""
+        digest = Digest.parse(self.digest or self.reference)
+        if self.digest:
             return BlobInRegistry(self.registry, self.repository, digest, requester=Requester.NODE)
-        reference = Digest.parse(self.reference) if ":" in self.reference else self.reference
-        return ManifestInRegistry(self.registry, self.repository, reference, tag=self.tag, requester=Requester.NODE)
+        return ManifestInRegistry(self.registry, self.repository, digest, tag=self.tag, requester=Requester.NODE)
 
 
-def location_fields(location: Named | Requested) -> dict[str, str]:
-    """Return the fields of a `NameQuestion` that describe `location`.
-
-    Clients' credentials are left out. A signature inside a URL is included, because the peer needs it to ask upstream.
-    """
-    if isinstance(location, FileAtUrl):
-        return {"file_url": location.url, **({"digest": str(location.digest)} if location.digest else {})}
+def location_fields(location: BlobInRegistry | ManifestInRegistry) -> dict[str, str]:
+    """Return the fields of a `PartQuestion` that describe `location`. Clients' credentials are left out."""
     if isinstance(location, BlobInRegistry):
         return {"registry": location.registry, "repository": location.repository, "digest": str(location.digest)}
-    if isinstance(location, HubRequest):
-        return {"hub": location.hub, "target": location.target, "wants": location.wants}
     return {
         "registry": location.registry,
         "repository": location.repository,

@@ -4,7 +4,6 @@ Otherwise they would use the old version for up to `--tag-ttl`, although no sour
 """
 
 import asyncio
-from collections.abc import Callable
 
 from starlette.routing import Route
 
@@ -17,7 +16,6 @@ from app.peer_rpc.calls import REPLACED
 from app.peer_rpc.documents import ReplacedFile
 from app.peer_rpc.nodes import OtherNodes
 from app.swarm.client import Members
-from app.swarm.policy import LiveMembers, chunk_hash
 from peerd_gossip import key_hash
 
 WAIT_SECONDS = 1.0
@@ -29,7 +27,6 @@ The limit prevents an unreachable peer from holding up the downloading client.
 
 async def tell_replaced(
     gossip: Members,
-    live_members: Callable[[], LiveMembers],
     others: OtherNodes,
     tasks: Tasks,
     name: Name,
@@ -37,12 +34,9 @@ async def tell_replaced(
 ) -> None:
     """Tell other nodes that upstream has replaced the version `key` of the file whose URL is `name`.
 
-    The message goes to the nodes that advertise a version of this URL, and to the nodes that ask upstream about the URL
-    on behalf of the cluster.
+    The message goes to the nodes that advertise a version of this URL.
     """
-    members = set(gossip.holders(key_hash(advertised.name(name.identity))))
-    members |= set(live_members().owners(chunk_hash(name.identity, 0)))
-    names = [one.name for one in members - {gossip.me}]
+    names = [one.name for one in gossip.holders(key_hash(advertised.name(name.identity)))]
     # A node that misses this message finds out by itself, at the cost of one aborted response.
     telling = others.ask_all(names, REPLACED, ReplacedFile(name.identity, key.text))
     task = tasks.create_task(telling, name=f"announce that {key} was replaced")

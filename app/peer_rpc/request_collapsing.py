@@ -1,4 +1,4 @@
-"""Lets a few nodes ask upstream on behalf of all: for manifests, and to resolve tags, URLs and requests to hubs.
+"""Lets one node ask a registry on behalf of all: for a manifest, and whether a digest is public.
 
 Otherwise a thousand nodes that start at the same time would download the same manifest a thousand times, and
 registries limit that. This module has both the asking and the responding side.
@@ -7,21 +7,10 @@ A manifest is verified by its digest, so one node can fetch it for all: its owne
 digest picks (`app.swarm.policy.owners`). Likewise, one node asks whether content with a digest is public. Trusting that
 node adds no risk: it could wrongly call content public, but it could also read and leak that content itself.
 
-Tags, URLs and branches are resolved in this way only with `--trust-peer-tags`. A resolution cannot be verified, and a
-node may be behind a login page, an outdated mirror or a wrong `--registry`. Therefore the two nodes that rendezvous
-hashing ranks highest for a name each ask their own upstream, and the other nodes accept a result on which two nodes
-agree. Without such a result, a node asks its own upstream. So one misconfigured node cannot give the others a wrong
-resolution.
+In a large zone, a node asks the owner in its cell, which asks the zone's owner.
 
-A large zone is divided into cells of about 16 to 32 nodes. In such a zone, a node asks the two highest-ranked nodes of
-its cell, and each of those two asks higher-ranked nodes outside the cell in the same way. A whole cell then depends on
-a few nodes, so if only one of the two responds, a third node is asked. The response to such a request
-also has the tag's manifest.
-
-If upstream has not responded within a second, the node responds with 202, which means "ask again".
-
-Clients' credentials are never sent. With `--consent cluster`, a signature inside a URL is sent, and the other node
-holds it only in memory.
+If upstream has not responded within a second, the node responds with 202, which means "ask again". Clients' credentials
+are never sent.
 """
 
 import asyncio
@@ -29,13 +18,12 @@ import json
 import logging
 import math
 import time
-from collections.abc import Callable, Collection, Coroutine, Iterable, Sequence
-from contextlib import suppress
-from dataclasses import dataclass, field, replace
+from collections.abc import Callable, Coroutine, Sequence
+from dataclasses import dataclass, field
 from functools import partial
 from typing import Any
 
-from cachetools import FIFOCache, LRUCache, TTLCache
+from cachetools import LRUCache, TTLCache
 from starlette.requests import Request
 from starlette.responses import Response
 
@@ -44,25 +32,20 @@ from app.access.records.store import now_ms
 from app.access.repositories import scope_of
 from app.access.rules.facts import Fact
 from app.concurrency.single_flight import SingleFlight, mark_retrieved
-from app.content.digest import Digest
-from app.content.location import BlobInRegistry, FileAtUrl, HubRequest, Login, ManifestInRegistry, Requested
-from app.content.names import Name, Resolution
-from app.content.source import Named, NoCollapser
+from app.content.location import BlobInRegistry, ManifestInRegistry
+from app.content.source import NoCollapser
 from app.errors import (
     BadRequest,
-    ContentUnknown,
     PeerdError,
     SourceError,
     SourceUnavailable,
     UpstreamDown,
     UpstreamError,
 )
-from app.hub.hub import Hub
 from app.peer_rpc import calls
-from app.peer_rpc.documents import FactsMessage, NameQuestion, location_fields
-from app.resolver.blobs import BlobFinder
-from app.resolver.manifests import Manifests, by_digest
-from app.swarm.client import Declined, PeerClient, PeerUnreachable, asking
+from app.peer_rpc.documents import FactsMessage, PartQuestion, location_fields
+from app.resolver.manifests import Manifests
+from app.swarm.client import Declined, PeerClient, PeerUnreachable
 from app.swarm.policy import LiveMembers, Ranking, ReplyKind, chunk_hash
 from app.swarm.routes import Handler, route
 from app.upstream.lookup_progress import LookupProgress, follow, note_waiting_peer
@@ -78,9 +61,6 @@ The peer only tests whether the number is positive. A request cannot loop, becau
 rank higher in rendezvous hashing.
 """
 
-AGREEING = 2
-"""How many peers must resolve a tag, URL or model to the same version before this node accepts the result. So one
-misconfigured node cannot give the others a wrong version."""
 
 ASK_AGAIN_SECONDS = 1.0
 """How long a node waits for upstream on behalf of a peer, before it responds with 202 ("ask again").
@@ -113,8 +93,6 @@ attempt, to notice when the host is back."""
 
 HOSTS_MAX = 1024
 
-ENCLOSED_MAX, ENCLOSED_BYTES_MAX = 16, 32 << 10
-
 
 def _recent_names() -> TTLCache[str, None]:
     return TTLCache(math.inf, REMEMBERED_SECONDS, timer=time.monotonic)
@@ -124,14 +102,13 @@ def _recent_names() -> TTLCache[str, None]:
 class PeerCollapser:
     """Sends lookups to the few peers that ask upstream on behalf of all nodes. It implements `RequestCollapser`.
 
-    When peers are too slow, this node resolves tags and checks manifests at upstream itself, which takes only HEAD
+    When peers are too slow, this node checks manifests at upstream itself, which takes only HEAD
     requests. Otherwise containerd could give up after 30 s, and download whole layers from upstream. Manifests are
     still requested from peers, because registries rate-limit manifest downloads. So are the checks of layers, for which
     containerd can be made to wait, and which would be most of a crowd's requests.
 
     Attributes:
         slow: the calls that have recently timed out while a peer waited for upstream, as peer name plus path.
-        enclosed: by digest, the unverified manifests that peers have sent along with the resolution of a tag.
         checks: lets a request that containerd has repeated wait for the check that it has begun before.
     """
 
@@ -139,64 +116,20 @@ class PeerCollapser:
     client: PeerClient
     ranking: Ranking
     slow: TTLCache[str, None] = field(default_factory=_recent_names, compare=False)
-    enclosed: FIFOCache[str, bytes] = field(default_factory=lambda: FIFOCache(ENCLOSED_MAX), compare=False)
-    checks: SingleFlight[Requested, bytes | None] = field(default_factory=SingleFlight, compare=False)
-
-    async def resolve(self, name: Name, location: Named) -> Resolution | None:
-        """Return a resolution on which two peers agree, or None if this node must ask upstream itself.
-
-        Two peers are asked first. A third peer is asked only after one of the two has sent a resolution. Until then,
-        upstream itself may be slow or down, and a third peer would not help.
-        """
-        ahead = self.live_members().ahead(chunk_hash(name.identity, 0), without=self.ranking.skipped("names"))
-        if len(ahead) < AGREEING or self.client.delays.is_overloaded():
-            return None
-        resolutions: list[Resolution] = []
-        pending = {asyncio.create_task(self._resolution_by(member, location)) for member in ahead[:AGREEING]}
-        spare = ahead[AGREEING:]
-        try:
-            while pending:
-                # Until the first response, the delay may be due to upstream and not to a peer.
-                timeout = self.client.delays.next_seconds() if resolutions and self.live_members().cells else None
-                done, pending = await asyncio.wait(pending, timeout=timeout, return_when=asyncio.FIRST_COMPLETED)
-                resolutions += filter(None, (task.result() for task in done))
-                if (agreed := _agreed(resolutions)) is not None:
-                    return agreed
-                if resolutions and spare and not (done and pending):
-                    pending.add(asyncio.create_task(self._resolution_by(spare.pop(0), location)))
-                elif not done and len(ahead) == AGREEING:  # This node is next in line, so the others are asking it now.
-                    break
-        finally:
-            for task in pending:
-                task.cancel()
-        return None
-
-    async def _resolution_by(self, member: Member, location: Named) -> Resolution | None:
-        """Return the peer's resolution of the name in `location`, or None if the peer sends none."""
-        question = {**location_fields(location), "hops": HOPS if self.live_members().cells else 0}
-        return await asking.one(
-            member, lambda one: self._post(one, calls.RESOLVE_PATH, self._read_resolution, question)
-        )
-
-    def _read_resolution(self, answer: bytes) -> Resolution:
-        text, _, document = answer.partition(b"\n")
-        resolution = Resolution.from_json(text)
-        if 0 < len(document) <= ENCLOSED_BYTES_MAX:
-            self.enclosed[str(resolution.digest)] = document
-        return resolution
+    checks: SingleFlight[BlobInRegistry | ManifestInRegistry, bytes | None] = field(
+        default_factory=SingleFlight, compare=False
+    )
 
     async def manifest(self, location: ManifestInRegistry) -> tuple[bytes, str] | None:
         """Return a manifest and its media type from a peer; None if no peer sends it.
 
         The caller must verify the manifest's digest.
         """
-        digest = str(location.reference)
-        question = location_fields(location)
-        document = self.enclosed.pop(digest, None) or await self._ask(digest, calls.MANIFEST_PATH, question)
+        document = await self._ask(str(location.reference), calls.MANIFEST_PATH, location_fields(location))
         media_type, newline, data = (document or b"").partition(b"\n")
         return (data, media_type.decode("latin-1")) if newline else None
 
-    async def public_facts(self, location: Requested) -> Sequence[Fact] | None:
+    async def public_facts(self, location: BlobInRegistry | ManifestInRegistry) -> Sequence[Fact] | None:
         """Return what a peer has found out with an anonymous request for a digest; None if it does not say."""
         is_layer = isinstance(location, BlobInRegistry)
         if self.client.delays.is_overloaded() and not is_layer:
@@ -222,7 +155,7 @@ class PeerCollapser:
             if owner is None:
                 break
             try:
-                return await self._post(owner, path, bytes, {**question, "hops": HOPS}, is_patient=is_patient)
+                return await self._post(owner, path, {**question, "hops": HOPS}, is_patient=is_patient)
             except PeerUnreachable as error:
                 log.debug("%s is the owner of %s, but unreachable: %s", owner.name, what, error)
             except SourceError as error:
@@ -230,21 +163,20 @@ class PeerCollapser:
                 break
         return None
 
-    async def _post[T](
+    async def _post(
         self,
         member: Member,
         path: str,
-        read: Callable[[bytes], T],
         question: dict[str, object],
         *,
         is_patient: bool = False,
-    ) -> T:
+    ) -> bytes:
         """Post `question` to a peer and return its response, asking again while the peer waits for upstream.
 
         Raises SourceError if the peer fails, declines or takes too long.
         """
         text = json.dumps(question).encode()
-        # Slowness is remembered by path, because a tag takes more requests to upstream than a manifest.
+        # Slowness is remembered by path, because a registry may limit downloads and still respond to checks.
         what = f"{member.name}{path}"
         # Limit the extra time under load, unless the client can wait. If it gave up, upstream would have to send more.
         late = min(self.client.delays.timeout(), math.inf if is_patient else POLL_SECONDS_MAX)
@@ -253,7 +185,7 @@ class PeerCollapser:
         while True:
             try:
                 async with asyncio.timeout(POLL_SECONDS_MAX + late):
-                    return await self.client.call(member, path, read, text, is_optional=True)
+                    return await self.client.call(member, path, bytes, text, is_optional=True)
             except TimeoutError:
                 raise SourceUnavailable("is overloaded") from None
             except Declined as declined:
@@ -268,32 +200,22 @@ class PeerCollapser:
                 raise
 
 
-def _agreed(resolutions: Collection[Resolution]) -> Resolution | None:
-    for one in resolutions:
-        if sum(1 for other in resolutions if one.agrees_with(other)) >= AGREEING:
-            return one
-    return None
-
-
 class CollapsingRoutes:
-    """The routes at which this node asks upstream on behalf of its peers."""
+    """The routes at which this node asks upstream on behalf of its peers. `clock` is that of the cache."""
 
     def __init__(
         self,
-        blob_finder: BlobFinder,
+        clock: Callable[[], float],
         manifests: Manifests,
-        hubs: Iterable[Hub],
         access: ContentAccess,
         further: PeerCollapser,
     ) -> None:
         self._access = access
-        self._blob_finder = blob_finder
+        self._clock = clock
         self._manifests = manifests
-        self._hubs = {hub.source.url: hub for hub in hubs}
         self._further = further
         self._unreachable = unreachable = LRUCache[str, None](HOSTS_MAX)
         self.routes = [
-            route("POST", calls.RESOLVE_PATH, _answering(self._resolve, unreachable)),
             route("POST", calls.MANIFEST_PATH, _answering(self._manifest, unreachable)),
             route("POST", calls.PUBLIC_PATH, _answering(self._public, unreachable)),
         ]
@@ -305,80 +227,47 @@ class CollapsingRoutes:
         elif isinstance(result, int):
             self._unreachable.pop(registry, None)
 
-    async def _resolve(self, question: NameQuestion) -> bytes:
-        location = question.location()
-        collapser = self._collapser(question)
-        match location:
-            case FileAtUrl():
-                found = await self._blob_finder.resolve(location, collapser)
-            case ManifestInRegistry():
-                found = await self._manifests.resolve(replace(location, login=Login(is_new=True)), collapser)
-                if question.hops > 0 and found.digest and found.size and found.size <= ENCLOSED_BYTES_MAX:
-                    # The resolution is useful alone: the asking node may still have a manifest that this node has
-                    # evicted.
-                    with suppress(PeerdError):
-                        document = await self._document(by_digest(location, found.digest), collapser)
-                        return found.to_json().encode() + b"\n" + document
-            case HubRequest():
-                if (hub := self._hubs.get(location.hub)) is None:
-                    raise ContentUnknown(f"{location.hub} is not a hub of this node (--hub)")
-                found = await hub.metadata.resolve(location, collapser)
-            case BlobInRegistry():
-                raise BadRequest("a blob has no name to resolve")
-        return found.to_json().encode()
-
-    async def _manifest(self, question: NameQuestion) -> bytes:
+    async def _manifest(self, question: PartQuestion) -> bytes:
         location = question.location()
         if not isinstance(location, ManifestInRegistry):
             raise BadRequest("not a manifest")
-        return await self._document(location, self._collapser(question))
-
-    async def _document(self, location: ManifestInRegistry, collapser: PeerCollapser | NoCollapser) -> bytes:
-        found = await self._manifests.find(location, collapser)
+        found = await self._manifests.find(location, self._further if question.hops > 0 else NoCollapser())
         # Mark the manifest as used, so that the cache does not evict a manifest that only peers read here.
-        found.entry.touch(0, found.entry.meta.chunks, self._blob_finder.cache.clock())
+        found.entry.touch(0, found.entry.meta.chunks, self._clock())
         return found.media_type.encode("latin-1") + b"\n" + found.data
 
-    async def _public(self, question: NameQuestion) -> bytes:
+    async def _public(self, question: PartQuestion) -> bytes:
         location = question.location()
-        is_part = isinstance(location, ManifestInRegistry) and isinstance(location.reference, Digest)
-        if not isinstance(location, BlobInRegistry | ManifestInRegistry) or not (
-            is_part or isinstance(location, BlobInRegistry)
-        ):
-            raise BadRequest("not a digest in a registry")
         facts = await self._access.public_facts(location, alone=question.hops <= 0)
         return FactsMessage(scope_of(location).identity, now_ms(), tuple(facts)).to_json()
 
-    def _collapser(self, question: NameQuestion) -> PeerCollapser | NoCollapser:
-        return self._further if question.hops > 0 else NoCollapser()
-
 
 def _answering(
-    answer: Callable[[NameQuestion], Coroutine[Any, Any, bytes]], unreachable: LRUCache[str, None]
+    answer: Callable[[PartQuestion], Coroutine[Any, Any, bytes]], unreachable: LRUCache[str, None]
 ) -> Handler:
     in_flight: dict[bytes, asyncio.Task[bytes]] = {}
 
-    async def watched(question: NameQuestion) -> bytes:
+    async def watched(question: PartQuestion) -> bytes:
         follow(progress := LookupProgress(time.monotonic))
         try:
             return await answer(question)
         except UpstreamDown:
-            unreachable[question.host] = None
+            unreachable[question.registry] = None
             raise
         finally:
             if progress.responded_at > -math.inf:
-                unreachable.pop(question.host, None)
+                unreachable.pop(question.registry, None)
 
     async def handler(_request: Request, text: bytes) -> Response:
-        question = NameQuestion.model_validate_json(text)
+        question = PartQuestion.model_validate_json(text)
         work = in_flight.get(text)
         if work is None:
             work = in_flight[text] = asyncio.get_running_loop().create_task(watched(question), name="answer a node")
             work.add_done_callback(mark_retrieved)
             work.add_done_callback(lambda _: in_flight.pop(text))
-        await asyncio.wait({work}, timeout=DECLINE_SECONDS if question.host in unreachable else ASK_AGAIN_SECONDS)
-        if not work.done() and question.host in unreachable:
-            return Response(f"this node cannot reach {question.host}", 404)
+        await asyncio.wait({work}, timeout=DECLINE_SECONDS if question.registry in unreachable else ASK_AGAIN_SECONDS)
+        if not work.done() and question.registry in unreachable:
+            return Response(f"this node cannot reach {question.registry}", 404)
         if not work.done():  # The work continues, and the peer's next request gets its result.
             return Response(status_code=202)
         try:

@@ -30,14 +30,9 @@ describes the third.
 Resolve: which version?
 -----------------------
 
-The first source whose condition holds supplies the resolution. Equal requests that overlap share the result.
-
-    source        condition
-    -----------   ---------------------------------------------------------------------------------------------
-    memory        The resolution is fresh (`app.content.freshness`). A tag's never is, unless `--tag-ttl` is set.
-    other nodes   `--trust-peer-tags` is set, and the request needs no secret of the client. The resolution is
-                  fresh, and its content can be obtained.
-    upstream      No condition. Its errors are passed on to the client.
+A resolution in memory is reused while it is fresh (`app.content.freshness`). A tag's never is, unless `--tag-ttl` is
+set. Otherwise this node asks upstream itself, and passes errors on to the client. Equal requests that overlap share the
+result.
 
 The resolution is also stored and advertised to peers for use in outages, unless it may be valid only for this client.
 If responses arrive out of order, the response to the later request wins. A tag counts as resolved only when this node

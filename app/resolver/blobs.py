@@ -223,25 +223,21 @@ class BlobFinder:
     async def resolve(
         self,
         location: FileAtUrl,
-        collapser: RequestCollapser | None = None,
         *,
         reuse: Reuse | None = None,
         is_trial: bool = False,
     ) -> Resolution:
         """Return the current version of a URL, as upstream reports it to this client.
 
-        An anonymous request is normally forwarded to a few peers, which ask upstream on behalf of all nodes. When this
-        node is one of those peers, it passes its own forwarder as `collapser`. `reuse` overrides `--tag-ttl`.
+        `reuse` overrides `--tag-ttl`.
 
         `is_trial` marks a request that only tests whether request headers change upstream's response. Its result may
-        not be valid for other clients, so the result is not stored on disk, and peers are not asked. The same applies
-        if `location` has headers from the client.
+        not be valid for other clients, so the result is not stored on disk. The same applies if `location` has headers
+        from the client.
         """
         is_trial = is_trial or bool(location.headers)
         name = Name.of_url(location.url)
         replaced = self._reader.replaced
-        has_secret = location.credential is not None or (location.is_signed and self._checks_signatures)
-        is_personal = is_trial or has_secret or location.requester is Requester.POD
 
         async def ask_upstream() -> Resolution:
             found = await self._versions.ask(location)
@@ -250,17 +246,11 @@ class BlobFinder:
                 replaced.discard(key)
             return found
 
-        async def is_current(found: Resolution) -> bool:
-            key = await self.key_of(location, found)
-            return key is not None and key not in replaced
-
         return await self.resolver.resolve(
             name,
             location,
             ask_upstream,
-            collapser=NoCollapser() if is_personal else collapser or self._sources.collapser,
             credential=self._request_key(location),
-            usable=is_current,
             reuse=reuse,
             is_trial=is_trial,
             asks_alone=location.not_before is not None or self._versions.is_uncacheable(location),

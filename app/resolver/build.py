@@ -58,7 +58,6 @@ class Core:
             sources.metadata_sources,
             ttl_seconds=settings.name_seconds,
             credential_ttl_seconds=settings.verdict_seconds,
-            trusts_nodes=settings.trust_peer_tags,
             listener=names,
         )
         replaced = ReplacedFiles(cache.clock, self.resolver.expire, sources.announce_replaced)

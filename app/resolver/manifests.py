@@ -37,7 +37,7 @@ from app.content.manifest_document import (
 from app.content.names import Name, Resolution
 from app.content.reference import ImageReference
 from app.content.requester import Requester
-from app.content.source import ManifestStat, MetadataSource, NoCollapser, RequestCollapser, SourceKind
+from app.content.source import ManifestStat, MetadataSource, RequestCollapser, SourceKind
 from app.download.reader import Reader
 from app.errors import (
     BadRequest,
@@ -124,15 +124,11 @@ class Manifests:
     async def resolve(
         self,
         location: ManifestInRegistry,
-        collapser: RequestCollapser | None = None,
         *,
         as_node: bool = False,
         shows_deletion: bool = False,
     ) -> Resolution:
         """Return the current resolution of a tag. Raises the same errors as `find`.
-
-        With `--tag-ttl` and `--trust-peer-tags`, an anonymous request is forwarded to a few peers, which ask upstream
-        on behalf of all nodes. When this node is one of those peers, it passes its own forwarder as `collapser`.
 
         `as_node` lets the request use the node credential. `shows_deletion` says that no client could get more, so that
         a 404 means that the tag is gone.
@@ -156,9 +152,7 @@ class Manifests:
             name,
             location,
             ask_upstream,
-            collapser=collapser or self._sources.collapser if is_shared else NoCollapser(),
             credential=None if is_shared else credential,
-            usable=partial(self._is_usable, location, may_ask=True),
             reuse=Reuse(self._tag_seconds),
             shows_deletion=shows_deletion and location.requester is Requester.NODE,
         )
@@ -183,7 +177,7 @@ class Manifests:
         """
         if not self.pull_through:
             return None
-        usable = partial(self._is_usable, location, may_ask=False)
+        usable = partial(self._is_usable, location)
         name = _name(location)
         given = await self._resolver.last_known(name, usable, is_here=is_here)
         in_containerd = self._in_containerd(name, was_named=bool(given or await self._resolver.known(name)))
@@ -274,25 +268,16 @@ class Manifests:
         given = name, Name.of_deleted(name)
         for names in (map(Name.of_kept, given), given, (Name.of_pulled(name), Name.of_imported(name))):
             for found in await self._resolver.known(*names):
-                if await self._is_usable(location, found, may_ask=False):
+                if await self._is_usable(location, found):
                     return found
         return None
 
-    async def _is_usable(self, location: ManifestInRegistry, resolution: Resolution, *, may_ask: bool) -> bool:
-        """Return whether a resolution's manifest can be obtained. Upstream is asked for it only if `may_ask` is set."""
-        if (digest := resolution.digest) is None:
+    async def _is_usable(self, location: ManifestInRegistry, resolution: Resolution) -> bool:
+        """Return whether some node has a resolution's manifest."""
+        if (digest := resolution.digest) is None or not await self.origins.vouches(location, digest):
             return False
-        if not may_ask:
-            if not await self.origins.vouches(location, digest):
-                return False
-            entry = await self._documents.cached_or_fetched(digest, location.registry)
-            return entry is not None and self._read(location, digest, entry) is not None
-        try:
-            await self.find(by_digest(location, digest))
-        except PeerdError as error:
-            log.warning("other nodes resolve %s to %s, which is not accepted: %s", location, digest, error)
-            return False
-        return True
+        entry = await self._documents.cached_or_fetched(digest, location.registry)
+        return entry is not None and self._read(location, digest, entry) is not None
 
     async def find(
         self,

@@ -4,11 +4,10 @@ Kept content is the content on the operator's keep list. The resolver behaves as
 reach upstream. It knows only the tags and URLs that such a node would learn from one peer that has the content.
 """
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Hashable, Iterator, Mapping
 
 from app.cache.document_table import NameTable
 from app.content.names import Name, Resolution
-from app.content.source import Named
 from app.errors import UpstreamDown
 from app.resolver.resolver import Resolver
 
@@ -22,7 +21,7 @@ class OfflineResolver(Resolver):
         super().__init__(_NoNames(), (), ttl_seconds=0.0)
         self.set_kept(names)
 
-    async def resolve(self, name: Name, location: Named, *_ask: object, **_options: object) -> Resolution:
+    async def resolve(self, name: Name, location: Hashable, *_ask: object, **_options: object) -> Resolution:
         """Always raise UpstreamDown, as in an outage."""
         raise UpstreamDown(f"{location} is not kept")
 

@@ -13,7 +13,6 @@ import time
 from collections.abc import Awaitable, Callable, Hashable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from itertools import product
-from typing import Any
 from weakref import WeakValueDictionary
 
 from cachetools import TTLCache
@@ -27,7 +26,7 @@ from app.content.freshness import Reuse, fresh_seconds
 from app.content.location import FileAtUrl
 from app.content.login_pages import is_page_for
 from app.content.names import Name, Resolution
-from app.content.source import MetadataSource, Named, RequestCollapser
+from app.content.source import MetadataSource
 from app.errors import ContentUnknown, LoginWanted, UpstreamDenied
 from app.resolver.resolution_cache import CachedResolution, ResolutionCache
 from app.response_date import ResponseDate
@@ -61,7 +60,7 @@ def _names_a_version(found: Resolution) -> bool:
     return found.digest is not None or found.validator is not None
 
 
-def _is_for_one_credential(location: Named, found: Resolution) -> bool:
+def _is_for_one_credential(location: Hashable, found: Resolution) -> bool:
     """Return whether the request had `Authorization`, and upstream says that its response varies by that header.
 
     Such a response is valid for one credential only, so it must not replace the version that is stored for other
@@ -101,7 +100,6 @@ class Resolver:
         ttl_seconds: how long a resolution is reused, unless a caller says otherwise.
         credential_ttl_seconds: a resolution for a request with a credential is reused for at most this long, even if
             `ttl_seconds` is longer (`--consent-ttl`).
-        trusts_nodes: whether `resolve` asks other nodes before upstream (`--trust-peer-tags`).
         listener: advertises the stored names to peers.
         clock: in seconds since the epoch, because nodes exchange these times.
     """
@@ -113,7 +111,6 @@ class Resolver:
         *,
         ttl_seconds: float,
         credential_ttl_seconds: float = float("inf"),
-        trusts_nodes: bool = True,
         listener: KeyListener = advertised.NO_LISTENER,
         clock: Callable[[], float] = time.time,
     ) -> None:
@@ -121,10 +118,8 @@ class Resolver:
         self._table = table
         self._metadata_sources = metadata_sources
         self._credential_ttl_seconds = credential_ttl_seconds
-        self._trusts_nodes = trusts_nodes
         self.clock = clock
         self._recent = ResolutionCache()
-        self._asking_nodes: SingleFlight[tuple[Any, ...], Resolution | None] = SingleFlight()
         self._asking_upstream: SingleFlight[Hashable, Resolution] = SingleFlight()
         self._latest: WeakValueDictionary[Hashable, _Latest] = WeakValueDictionary()
         self._kept: dict[Name, Resolution] = {}
@@ -135,36 +130,29 @@ class Resolver:
     async def resolve(
         self,
         name: Name,
-        location: Named,
+        location: Hashable,
         ask_upstream: Callable[[], Awaitable[Resolution]],
         *,
-        collapser: RequestCollapser,
         credential: str | None = None,
-        usable: Usable = _always,
         reuse: Reuse | None = None,
         is_trial: bool = False,
         asks_alone: bool = False,
         shows_deletion: bool | None = None,
     ) -> Resolution:
-        """Return a fresh resolution of `name` for this credential, from memory, other nodes or upstream.
+        """Return a fresh resolution of `name` for this credential, from memory or upstream.
 
         Args:
             name: the name under which the result is remembered.
-            location: what upstream is asked for.
+            location: what upstream is asked for. Only requests for equal locations are shared.
             ask_upstream: asks upstream from this node, and raises upstream's errors.
-            collapser: forwards the request to one of the few peers that ask upstream on behalf of all nodes. Those
-                peers do not get the client's `Authorization`.
             credential: a cache key for the secrets that `ask_upstream` presents; None for an anonymous request.
-            usable: checks a resolution that another node has sent.
             reuse: overrides `--tag-ttl`.
             is_trial: whether the result must not be stored as the last known resolution of `name`.
-            asks_alone: whether this call asks upstream itself, instead of asking other nodes or sharing a request that
-                is in progress.
+            asks_alone: whether this call sends its own request, instead of sharing one that is in progress.
             shows_deletion: whether a 404 means that the name is gone for all clients. Upstream may hide a name from
                 some credentials, so by default it does only without `credential`.
         """
         reuse = self._limited(reuse, credential)
-        since = self.clock() - reuse.ttl_seconds
         speaks_for_all = not is_trial and (credential is None if shows_deletion is None else shows_deletion)
         own = self._latest.setdefault((name, credential), _Latest())
         stored = self._latest.setdefault(name, _Latest())
@@ -178,13 +166,6 @@ class Resolver:
                 await self.store(name, found)
             await self._put(name, credential, CachedResolution(found, is_trial), reuse)
             return found
-
-        async def from_nodes() -> Resolution | None:
-            asked_at = self.clock()
-            # Check the age, because the peer may have a longer `--tag-ttl`.
-            found = await collapser.resolve(name, location)
-            is_usable = found is not None and found.seen_at >= since and await usable(found)
-            return await remember(found, min(asked_at, found.seen_at)) if found and is_usable else None
 
         async def from_upstream() -> Resolution:
             asked_at = self.clock()
@@ -203,9 +184,7 @@ class Resolver:
             return await remember(known, known.seen_at) if recent.is_trial and not is_trial else known
         if asks_alone:
             return await from_upstream()
-        request = name, location, credential, is_trial
-        found = await self._asking_nodes.ask((*request, collapser), from_nodes) if self._trusts_nodes else None
-        return found or await self._asking_upstream.ask(request, from_upstream)
+        return await self._asking_upstream.ask((name, location, credential, is_trial), from_upstream)
 
     async def fresh(self, name: Name, credential: str | None = None, reuse: Reuse | None = None) -> Resolution | None:
         """Return the cached resolution of `name` for this credential; None if there is none that is still fresh."""
@@ -331,8 +310,7 @@ class Resolver:
         return recent if recent is not None and self._fresh_seconds(recent.resolution, reuse) > 0 else None
 
     async def _put(self, name: Name, credential: str | None, recent: CachedResolution, reuse: Reuse) -> None:
-        # A resolution that was fetched for a peer replaces that for this node's own clients. Cache it for as long as
-        # those clients may use it, which can be longer.
+        # A request that accepts no immutable response may replace the resolution for clients that do.
         longest = Reuse(reuse.ttl_seconds, trusts_immutable=reuse.trusts_immutable or credential is None)
         await self._recent.put(name, credential, recent, self._fresh_seconds(recent.resolution, longest))
 

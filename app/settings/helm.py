@@ -39,7 +39,6 @@ HELM_VALUES: Final[Mapping[str, str | None]] = {
     "default_registry": "upstream.defaultRegistry",
     "hub": "upstream.hubs",
     "tag_ttl": "upstream.tagTTL",
-    "trust_peer_tags": "upstream.trustPeerTags",
     "registry_auth": "upstream.credentialsSecret",
     "credential_provider_config": "upstream.credentialProvider",
     "credential_provider_bin_dir": "upstream.credentialProvider",

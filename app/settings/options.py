@@ -276,11 +276,6 @@ class UpstreamOptions(Options):
         shown="each pull asks; 5s for URLs and branches",
         ge=0,
     )
-    trust_peer_tags: bool = _option(
-        False,
-        "Resolve a URL or branch through peers if two of them agree, and also a tag if --tag-ttl is set. This saves "
-        "requests, but two misconfigured nodes can then give the others a wrong version.",
-    )
     registry_auth: ExistingFile | None = _option(
         None,
         "File with credentials for upstreams: a Docker config.json or an image pull secret, read as kubelet reads it, "

@@ -5,7 +5,6 @@ between them.
 """
 
 import asyncio
-import json
 import math
 from collections.abc import Callable
 from functools import cached_property
@@ -15,10 +14,8 @@ from cachetools import TTLCache
 
 from app.content.digest import Digest
 from app.content.location import ManifestInRegistry
-from app.content.names import Name, Resolution
 from app.content.requester import Requester
 from app.errors import SourceUnavailable
-from app.peer_rpc.calls import RESOLVE_PATH
 from app.peer_rpc.request_collapsing import ASK_AGAIN_SECONDS, REMEMBERED_SECONDS, PeerCollapser
 from app.swarm.client.peer_client import CALL_SECONDS, Declined, PeerClient, PeerUnreachable
 from app.swarm.policy import Delays, Reply, ReplyKind
@@ -31,11 +28,7 @@ if TYPE_CHECKING:
 
 
 _DIGEST, _DOCUMENT = Digest.of(b"{}"), b"type\n{}"
-_TAG, _MANIFEST = (
-    ManifestInRegistry("registry.test", "app", reference, requester=Requester.NODE) for reference in ("1", _DIGEST)
-)
-_NAME = Name.of_tag("registry.test", "app", "1")
-_RESOLUTION = Resolution(2, _DIGEST).to_json().encode()
+_MANIFEST = ManifestInRegistry("registry.test", "app", _DIGEST, requester=Requester.NODE)
 
 
 class Names:
@@ -55,32 +48,23 @@ class Names:
         return self._events.loop.create_task(self._resolve())
 
     @cached_property
-    def _own_tag(self) -> asyncio.Task[bytes]:
-        return self._events.loop.create_task(self._ask_upstream())
-
-    @cached_property
     def _manifest(self) -> asyncio.Task[bytes]:
         return self._events.loop.create_task(self._find())
 
     async def _resolve(self) -> bytes:
-        await (self._manifest if await self._collapser.resolve(_NAME, _TAG) else self._own_tag)
-        return _RESOLUTION
-
-    async def _ask_upstream(self) -> bytes:
-        self._cluster.upstream.tag_requests[self._node.member.zone] += self._node.alive
         await asyncio.sleep(2 * LATENCY_SECONDS)
-        await self._manifest
-        return _RESOLUTION
+        return await self._manifest
 
     async def _find(self) -> bytes:
         if await self._collapser.manifest(_MANIFEST) is None:
             await asyncio.sleep(2 * LATENCY_SECONDS)
         return _DOCUMENT
 
-    async def call[T](self, member: Member, path: str, read: Callable[[bytes], T], body: bytes, **_options: bool) -> T:
+    async def call[T](
+        self, member: Member, _path: str, read: Callable[[bytes], T], _body: bytes, **_options: bool
+    ) -> T:
         """As `PeerClient.call`."""
         server = self._cluster.node(member.name)
-        hops = json.loads(body)["hops"]
         arrived = asyncio.Event()
         if not server.alive and not (server.without_power and server in self._node.contacts):
             await asyncio.sleep(self._node.connect_in_vain(server) if server.without_power else 2 * LATENCY_SECONDS)
@@ -93,7 +77,7 @@ class Names:
                 await arrived.wait()
                 if is_new and server.alive:  # The handshake.
                     self.delays.add(self._events.now - began)
-                work = server.names._work(path, hops)
+                work = server.names._manifest
                 if not work.done():
                     await asyncio.wait({work}, timeout=ASK_AGAIN_SECONDS)
                 await asyncio.sleep(math.inf if server.without_power else LATENCY_SECONDS)
@@ -104,9 +88,4 @@ class Names:
             raise SourceUnavailable("closed the connection")
         if not work.done():
             raise Declined(Reply(ReplyKind.COMING))
-        return read(work.result() + (b"\n" + _DOCUMENT if hops and path == RESOLVE_PATH else b""))
-
-    def _work(self, path: str, hops: int) -> asyncio.Task[bytes]:
-        if path != RESOLVE_PATH:
-            return self._manifest
-        return self.tag if hops else self._own_tag
+        return read(work.result())

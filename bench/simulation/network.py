@@ -192,7 +192,6 @@ class Upstream:
 
     line: Uplink = field(init=False)
     sent: Counter[tuple[str, int]] = field(default_factory=Counter)
-    tag_requests: Counter[str] = field(default_factory=Counter)
     """By zone."""
 
     fetching: dict[tuple[str, int], set[str]] = field(default_factory=dict)

@@ -29,7 +29,6 @@ class Outcome:
             needs.
         line_seconds: the time that such a link needs.
         manifest_seconds: the longest time until a node had the tag and the manifest.
-        tag_requests: the most requests for the tag that upstream got from one zone.
         busiest: the most requests that one node got.
         upstream_copies: chunks sent by upstream, divided by the number of different chunks.
         copies_without_losses: the same without the chunks that were sent again because their only holder had died.
@@ -45,7 +44,6 @@ class Outcome:
     median: float
     line_seconds: float
     manifest_seconds: float
-    tag_requests: int
     busiest: int
     upstream_copies: float
     copies_without_losses: float
@@ -164,7 +162,6 @@ def _outcome(cluster: Cluster, pulls: Iterable[Pull], contents: Iterable[Simulat
         median=median(of_line),
         line_seconds=max(line_seconds.values()),
         manifest_seconds=cluster.manifest_seconds,
-        tag_requests=max(cluster.upstream.tag_requests.values()),
         busiest=max(cluster.node(member.name).requests for member in cluster.members),
         upstream_copies=sent / chunks,
         copies_without_losses=(sent - cluster.upstream.replacements) / chunks,

@@ -156,7 +156,6 @@ def test_leases_send_no_chunks_to_nodes_without_readers() -> None:
 def test_in_cells_no_node_gets_a_request_from_each_other_node() -> None:
     outcome = flash_crowd(300, seed=1, chunks=1, machine=FAST_LINKS)
     assert outcome.upstream_copies == 1.0
-    assert outcome.tag_requests == 2
     assert outcome.busiest < 200
 
 

@@ -10,7 +10,7 @@ from tests.support.origin import Origin
 
 pytestmark = pytest.mark.system
 
-# A trusting node would ask the others only if both come before it among a name's homes: for a third of all names.
+# The order of the nodes differs for each name.
 TAGS = [f"v{number}" for number in range(30)]
 
 
@@ -20,7 +20,7 @@ def test_node_believes_only_its_own_upstream(tmp_path: Path) -> None:
         registry.manifest("app", wrong, *TAGS)  # An earlier version, which the registry still has by its digest.
         registry.manifest("app", right, *TAGS)
         other.manifest("app", wrong, *TAGS)
-        misled = ["--registry", f"reg.test={other.url}", "--trust-peer-tags", "--tag-ttl=30s"]
+        misled = ["--registry", f"reg.test={other.url}", "--tag-ttl=30s"]
         each = [["--registry", f"reg.test={registry.url}"], misled, misled]
         with running_nodes(tmp_path, 3, each=each) as (node, *_):
             assert {node.ask(f"/v2/app/manifests/{tag}?ns=reg.test").body for tag in TAGS} == {right}

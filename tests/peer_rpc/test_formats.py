@@ -16,17 +16,16 @@ from app.access.records.peers import Question, Report
 from app.access.rules.facts import PUBLIC, Contains, Outcome, Verdict
 from app.api.models import Addition, Finding, Item, Pull
 from app.content.digest import Digest
-from app.content.freshness import Freshness
 from app.content.key import ContentKey
-from app.content.location import BlobInRegistry, FileAtUrl, HubRequest, ManifestInRegistry
-from app.content.names import Name, Resolution
+from app.content.location import BlobInRegistry, ManifestInRegistry
+from app.content.names import Name
 from app.content.reference import FileSelection
 from app.content.requester import Requester
 from app.observability.formats import BlobDownload, Totals
 from app.observability.upstream_copies import Received
 from app.peer_rpc import calls, documents
 from app.peer_rpc.access_facts import FactsClient, access_routes
-from app.peer_rpc.documents import Document, NameQuestion
+from app.peer_rpc.documents import Document, PartQuestion
 from app.peer_rpc.request_collapsing import CollapsingRoutes, PeerCollapser
 from app.swarm.policy import Delays, LiveMembers, chunk_hash
 from tests.swarm.members import members, new_ranking
@@ -305,7 +304,6 @@ def test_methods_and_paths() -> None:
         "SCHEDULE": "POST /schedule WantedTime BookedTime",
     }
     assert {name: path for name, path in vars(calls).items() if name.endswith("_PATH")} == {
-        "RESOLVE_PATH": "/resolution",
         "MANIFEST_PATH": "/manifest",
         "PUBLIC_PATH": "/public-facts",
     }
@@ -368,11 +366,6 @@ async def answer_to(routes: list[Route], method: str, path: str, fields: object 
     ("location", "fields"),
     [
         pytest.param(
-            ManifestInRegistry("reg.test", "app", "v1", requester=Requester.NODE),
-            {"registry": "reg.test", "repository": "app", "reference": "v1"},
-            id="tag",
-        ),
-        pytest.param(
             ManifestInRegistry("reg.test", "app", DIGEST, tag="v1", requester=Requester.NODE),
             {"registry": "reg.test", "repository": "app", "reference": str(DIGEST), "tag": "v1"},
             id="manifest",
@@ -382,62 +375,11 @@ async def answer_to(routes: list[Route], method: str, path: str, fields: object 
             {"registry": "reg.test", "repository": "app", "digest": str(DIGEST)},
             id="blob",
         ),
-        pytest.param(
-            FileAtUrl("https://files.test/a?sig=1", DIGEST, requester=Requester.NODE),
-            {"file_url": "https://files.test/a?sig=1", "digest": str(DIGEST)},
-            id="file",
-        ),
-        pytest.param(
-            HubRequest("https://hub.test", "api/models/a", "listing"),
-            {"hub": "https://hub.test", "target": "api/models/a", "wants": "listing"},
-            id="hub",
-        ),
     ],
 )
 def test_location(location: Any, fields: dict[str, str]) -> None:
     assert documents.location_fields(location) == fields
-    assert NameQuestion.model_validate_json(json.dumps({**fields, "hops": 0})).location() == location
-
-
-async def test_tag_is_resolved_by_other_nodes() -> None:
-    client = Answering(b'{"size": 2, "digest": "%b"}\napplication/json\n{}' % str(DIGEST).encode())
-    collapser = PeerCollapser(live_members_of(100, "abcd"), client, new_ranking())
-    assert await collapser.resolve(
-        Name("abcd"), ManifestInRegistry("reg.test", "app", "v1", requester=Requester.NODE)
-    ) == Resolution(2, DIGEST)
-    assert await collapser.manifest(ManifestInRegistry("reg.test", "app", DIGEST, requester=Requester.NODE)) == (
-        b"{}",
-        "application/json",
-    )
-    assert client.asked[0] == (
-        "/resolution",
-        {"registry": "reg.test", "repository": "app", "reference": "v1", "hops": 2},
-    )
-
-
-async def test_resolution_of_a_file_has_its_headers_and_freshness() -> None:
-    freshness = Freshness(60, 0, is_redirected=True, restrictions=("private",))
-    found = Resolution(2, headers=(("vary", "accept"),), freshness=freshness)
-    routes = CollapsingRoutes(Mock(resolve=AsyncMock(return_value=found)), Mock(), [], Mock(), Mock()).routes
-    question = {"file_url": "http://a.test/b", "hops": 2}
-    answer = await answer_to(routes, "POST", "/resolution", question)
-    assert json.loads(answer)["headers"] == [["vary", "accept"]]
-    assert json.loads(answer)["freshness"] == {
-        "shared_seconds": 60,
-        "client_seconds": 0,
-        "is_immutable": False,
-        "is_redirected": True,
-        "restrictions": ["private"],
-        "forbids_stale": False,
-    }
-
-    client = Answering(answer)
-    agreed = await PeerCollapser(live_members_of(100, "abcd"), client, new_ranking()).resolve(
-        Name("abcd"), FileAtUrl("http://a.test/b", requester=Requester.NODE)
-    )
-    assert client.asked[0] == ("/resolution", question)
-    assert agreed is not None
-    assert (agreed.headers, agreed.freshness) == (found.headers, freshness)
+    assert PartQuestion.model_validate_json(json.dumps({**fields, "hops": 0})).location() == location
 
 
 async def test_owner_is_asked_whether_a_blob_is_public() -> None:
@@ -453,15 +395,12 @@ async def test_owner_is_asked_whether_a_blob_is_public() -> None:
 
 async def test_answers_about_a_manifest() -> None:
     manifests = Mock(
-        resolve=AsyncMock(return_value=Resolution(2, DIGEST)),
         find=AsyncMock(return_value=Mock(media_type="application/json", data=b"{}")),
     )
-    routes = CollapsingRoutes(Mock(), manifests, [], Mock(public_facts=AsyncMock(return_value=FACTS)), Mock()).routes
-    question = {"registry": "reg.test", "repository": "app", "reference": "v1", "hops": 2}
-    resolution, _, enclosed = (await answer_to(routes, "POST", "/resolution", question)).partition(b"\n")
-    assert (Resolution.from_json(resolution), enclosed) == (Resolution(2, DIGEST), b"application/json\n{}")
+    routes = CollapsingRoutes(Mock(), manifests, Mock(public_facts=AsyncMock(return_value=FACTS)), Mock()).routes
+    question = {"registry": "reg.test", "repository": "app", "reference": str(DIGEST), "hops": 2}
     assert await answer_to(routes, "POST", "/manifest", question) == b"application/json\n{}"
-    public = await answer_to(routes, "POST", "/public-facts", question | {"reference": str(DIGEST)})
+    public = await answer_to(routes, "POST", "/public-facts", question)
     assert documents.FactsMessage.from_json(public).facts == FACTS
 
 

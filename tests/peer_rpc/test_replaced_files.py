@@ -11,7 +11,6 @@ from app.content.names import Name
 from app.peer_rpc.nodes import OtherNodes
 from app.peer_rpc.replaced_files import tell_replaced
 from app.swarm.client import PeerClient
-from app.swarm.policy.owners import LiveMembers
 from tests.support.virtual_time import in_virtual_time
 from tests.swarm.members import Gossip, members
 
@@ -22,7 +21,8 @@ async def test_response_does_not_wait_for_a_failed_announcement(caplog: pytest.L
     client = PeerClient("node-0", None, threads)
     threads.shutdown()  # Requests to other nodes now fail at once.
     async with Tasks() as tasks:
-        live_members, others = LiveMembers.of(nodes[0], nodes[1:]), OtherNodes(Gossip(nodes), client)
-        await tell_replaced(Gossip(nodes), lambda: live_members, others, tasks, Name("a" * 64), ContentKey("url:test"))
+        gossip = Gossip(nodes)
+        gossip.holders = lambda _key: nodes[1:]
+        await tell_replaced(gossip, OtherNodes(gossip, client), tasks, Name("a" * 64), ContentKey("url:test"))
         assert asyncio.get_running_loop().time() == 0
     assert "announce that url:test was replaced failed" in caplog.text

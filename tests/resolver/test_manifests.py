@@ -73,7 +73,7 @@ def others() -> OtherNodes:
 @pytest.fixture
 async def new_manifests(tmp_path: Path, registries: Registries, others: OtherNodes) -> AsyncIterator[Callable]:
     async with cores.running_core(tmp_path, [], chunk_size=1 << 16) as core:
-        resolver = Resolver(NameTable(core.cache), [others], ttl_seconds=5, trusts_nodes=False)
+        resolver = Resolver(NameTable(core.cache), [others], ttl_seconds=5)
         sources = Sources(cast("Upstream", registries), cores.Sources([]), [others], cores.no_limits(core.tasks))
 
         def new(**options) -> Manifests:

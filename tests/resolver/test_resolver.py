@@ -8,12 +8,9 @@ import pytest
 
 from app.cache.document_table import NameTable
 from app.content.digest import Digest
-from app.content.freshness import Reuse
 from app.content.location import ManifestInRegistry
 from app.content.names import Name, Resolution
 from app.content.requester import Requester
-from app.content.source import NoCollapser
-from app.content.validator import Validator
 from app.errors import ContentUnknown, PeerdError, UpstreamDown
 from app.resolver.resolution_cache import CachedResolution, ResolutionCache
 from app.resolver.resolver import WITHDRAWN_SECONDS, Resolver
@@ -48,7 +45,7 @@ class World:
         return self.answer
 
     async def resolve(self, name: Name = NAME, **arguments) -> Resolution:
-        return await self.resolver.resolve(name, TAG, self.ask, **{"collapser": NoCollapser(), **arguments})
+        return await self.resolver.resolve(name, TAG, self.ask, **arguments)
 
 
 @dataclass(frozen=True)
@@ -93,13 +90,6 @@ async def test_failure_of_upstream_is_raised_although_a_resolution_is_stored(wor
     with pytest.raises(UpstreamDown):
         await world.resolve()
     assert await world.resolver.last_known(NAME) == OLD
-
-
-async def test_age_at_the_collapser_counts(world: World) -> None:
-    collapser, world.answer = Knows(replace(OLD, seen_at=world.now - 20)), NEW
-    assert (await world.resolve(collapser=collapser), world.asked) == (OLD, 0)
-    world.now += 11
-    assert (await world.resolve(collapser=collapser), world.asked) == (NEW, 1)
 
 
 @pytest.mark.parametrize(("credential", "left"), [(None, None), ("wrong", OLD)])
@@ -158,15 +148,10 @@ async def test_no_more_resolutions_are_remembered_than_the_table_has(world: Worl
     assert [await world.resolver.fresh(tag) for tag in tags] == [None] * 7 + [OLD] * 3
 
 
-@pytest.mark.parametrize(("trusts_nodes", "expected"), [(True, OTHER), (False, OLD)])
-async def test_other_nodes_count_only_if_they_are_trusted(
-    world: World, trusts_nodes: bool, expected: Resolution
-) -> None:
-    nodes = Knows(replace(OTHER, seen_at=world.now + 1))
-    table = NameTable(unopened_cache(world.folder))
-    world.resolver = Resolver(table, [nodes], ttl_seconds=TTL, trusts_nodes=trusts_nodes, clock=lambda: world.now)
-    assert await world.resolver.last_known(NAME) == nodes.resolution, "for an outage"
-    assert (await world.resolve(collapser=nodes)).digest == expected.digest
+async def test_other_nodes_count_only_in_an_outage(world: World) -> None:
+    world.metadata_sources.append(Knows(replace(OTHER, seen_at=world.now + 1)))
+    assert await world.resolver.last_known(NAME) == OTHER
+    assert await world.resolve() == OLD
 
 
 async def test_memory_has_only_the_most_recently_used() -> None:
@@ -179,16 +164,6 @@ async def test_memory_has_only_the_most_recently_used() -> None:
     assert [number for number in range(20) if await recent.get(NAME, str(number))] == [16, 17, 18, 19]
     await recent.clear(NAME)
     assert await recent.get(NAME, "19") is None
-
-
-async def test_older_peer_cannot_call_a_file_immutable(world: World) -> None:
-    """It reports the headers of a redirect's target, and not the redirect."""
-    headers = (("cache-control", "immutable, max-age=9999"),)
-    reported = Resolution(1, validator=Validator('"1"', None, None), seen_at=world.now, headers=headers)
-    reuse = Reuse(TTL, trusts_immutable=True)
-    assert await world.resolve(collapser=Knows(reported), reuse=reuse) == reported
-    world.now += TTL
-    assert await world.resolve(reuse=reuse) == OLD
 
 
 async def test_former_holder_answers_peers_that_have_not_heard_of_the_handover(world: World) -> None:
@@ -211,5 +186,5 @@ async def test_slow_answer_does_not_replace_that_of_a_later_request(
             await world.resolve(asks_alone=True)
         return OLD
 
-    await world.resolver.resolve(NAME, TAG, overtaken, collapser=NoCollapser(), credential=credential)
+    await world.resolver.resolve(NAME, TAG, overtaken, credential=credential)
     assert (await world.resolver.fresh(NAME), world.resolver.remembered(NAME)) == (expected, expected)

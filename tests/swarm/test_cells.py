@@ -1,24 +1,17 @@
 """Tests of the cells of large zones: whom a node asks for chunks, manifests and tags."""
 
-import json
-from collections import Counter, defaultdict
-from collections.abc import Callable
+from collections import defaultdict
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
-from typing import cast
 
 import pytest
 
 from app.content.byte_range import ByteRange
-from app.content.digest import Digest
-from app.content.names import Resolution
 from app.content.source import Demand
-from app.peer_rpc.request_collapsing import PeerCollapser
-from app.swarm.client import PeerClient
-from app.swarm.policy import Ask, Delays, LiveMembers, PeerRole, Postpone, Reply, ReplyKind, chunk_hash
+from app.swarm.policy import Ask, LiveMembers, PeerRole, Postpone, Reply, ReplyKind, chunk_hash
 from app.swarm.policy.owners import Rendezvous
 from peerd_gossip import Member
-from tests.swarm.members import NAME, TAG, members, new_ranking
+from tests.swarm.members import members
 from tests.swarm.one_node import CONTENT, SIZE, SwarmSetup
 from tests.swarm.views import HASH, FakeView, selector
 
@@ -31,22 +24,18 @@ def member_views(count: int, zones: int = 1) -> dict[str, LiveMembers]:
 def test_small_zones_have_no_cells() -> None:
     for live_members in member_views(3 * 64, zones=3).values():
         assert live_members.owners(HASH) == live_members.owners(HASH, by_cells=False)
-        assert set(live_members.ahead(HASH, without=())) <= set(live_members.members.order(HASH, zone=None))
 
 
 @pytest.mark.parametrize(("count", "zones"), [(100, 1), (1500, 1), (600, 3)])
 def test_no_node_is_asked_by_more_than_some_dozens(count: int, zones: int) -> None:
     askers: defaultdict[Member, set[Member]] = defaultdict(set)
-    for_tag: Counter[Member] = Counter()
     for live_members in member_views(count, zones).values():
         owners = live_members.owners(HASH)
         assert owners[-1] == live_members.members.owner(HASH, zone=None), "the last owner is that of the whole cluster"
         assert {owner.zone for owner in owners[:-1]} <= {live_members.me.zone}
         for asker, owner in zip([live_members.me, *owners], owners, strict=False):
             askers[owner].add(asker)
-        for_tag.update(live_members.ahead(HASH, without=())[:2])
     assert max(map(len, askers.values())) <= 64
-    assert max(for_tag.values()) <= 84
 
 
 @pytest.mark.parametrize("known", [60, 100, 600])
@@ -55,7 +44,6 @@ def test_requests_lead_to_higher_scores_whichever_members_a_node_knows(known: in
     for live_members in member_views(known).values():
         path = [places[one] for one in (live_members.me, *live_members.owners(HASH))]
         assert path == sorted(path, reverse=True)
-        assert all(places[one] < path[0] for one in live_members.ahead(HASH, without=()))
 
 
 def test_a_node_with_the_zones_lease_does_not_return_to_its_cell() -> None:
@@ -119,35 +107,3 @@ def test_only_a_lazy_start_skips_the_cells(demand: Demand, size: int, is_crowd: 
         of_cell, of_zone = setup.swarm.live_members().owners(chunk_hash(CONTENT.key.text, 0))
         candidate = next(setup.swarm.candidates(replace(CONTENT, size=size), 0, demand))
         assert candidate.name == (of_cell if asks_cell else of_zone).name
-
-
-class WithLiar:
-    """Nodes that resolve a tag for each other."""
-
-    def __init__(self, nodes: dict[str, LiveMembers], liar: Member) -> None:
-        self.delays, self.nodes = Delays(float), nodes
-        self.known = {liar.name: Resolution(3, Digest.of(b"false"))}
-        self.at_upstream: set[str] = set()
-
-    async def resolve(self, name: str, *, may_ask: bool = True) -> Resolution:
-        if name not in self.known:
-            collapser = PeerCollapser(lambda: self.nodes[name], cast("PeerClient", self), new_ranking())
-            if (found := await collapser.resolve(NAME, TAG) if may_ask else None) is None:
-                self.at_upstream.add(name)
-            self.known[name] = found or Resolution(3, Digest.of(b"true"))
-        return self.known[name]
-
-    async def call(
-        self, member: Member, _path: str, _read: Callable[[bytes], object], body: bytes, **_: bool
-    ) -> Resolution:
-        return await self.resolve(member.name, may_ask=json.loads(body)["hops"] > 0)
-
-
-async def test_no_single_node_can_change_a_tag_for_a_cell() -> None:
-    nodes = member_views(70)
-    for liar in {
-        one for live_members in nodes.values() for one in live_members.ahead(chunk_hash(NAME.identity, 0), without=())
-    }:
-        cluster = WithLiar(nodes, liar)
-        assert {(await cluster.resolve(name)).digest for name in nodes if name != liar.name} == {Digest.of(b"true")}
-        assert len(cluster.at_upstream) == 2

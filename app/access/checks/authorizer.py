@@ -216,8 +216,10 @@ class Authorizer:
             shown is not None and shown.date > UNDATED and not self._is_public_in_doubt(request)
         ):
             return
-        asks_peer = self.policy.shares_results and not alone
-        if asks_peer and (theirs := await self.facts.peers.public_facts(request.location)) is not None:
+        location, theirs = request.location, None
+        if self.policy.shares_results and not (alone or isinstance(location, FileAtUrl)):
+            theirs = await self.facts.peers.public_facts(location)
+        if theirs is not None:
             self.facts.add_dated(request.scope, theirs)
             # A peer that knows of a denial does not ask, but that denial may have ended.
             if self.facts.of(request.scope).denies(PUBLIC) or not Facts(theirs).denies(PUBLIC):

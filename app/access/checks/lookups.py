@@ -24,7 +24,7 @@ from app.content.location import FileAtUrl, Location, Login, ManifestInRegistry,
 from app.content.login_pages import Seen, is_html, is_page, is_page_for
 from app.content.manifest_document import plain_type
 from app.content.names import Name, Resolution
-from app.content.source import ManifestStat, NoCollapser, Stat
+from app.content.source import ManifestStat, Stat
 from app.errors import ContentUnknown, PeerdError, SourceLied, UpstreamDenied, UpstreamDown
 from app.resolver.blobs import BlobFinder, Found
 from app.resolver.manifests import FoundManifest, Manifests
@@ -243,8 +243,7 @@ class FileLookup(UpstreamLookup[ResolvedFile]):
             if resolution is not None and await self._is_page_for_all(asked, resolution, reuse):
                 resolution = None
         else:
-            collapser = None if self._authorizer.policy.shares_results else NoCollapser()
-            resolution = await self._blob_finder.resolve(asked, collapser, reuse=reuse)
+            resolution = await self._blob_finder.resolve(asked, reuse=reuse)
             if await self._is_page(asked, resolution):
                 raise SourceLied(f"upstream answers with a page for {asked}, which is kept as another type")
             await self._variants.store(asked, resolution)

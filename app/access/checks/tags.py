@@ -24,7 +24,6 @@ from app.content.keyed_hash import KeyedHash
 from app.content.location import Login, ManifestInRegistry
 from app.content.names import Name, Resolution
 from app.content.requester import Requester
-from app.content.source import NoCollapser
 from app.errors import ContentUnknown, PeerdError, SourceLied, UpstreamDenied, UpstreamDown, anew
 from app.resolver.manifests import by_digest
 
@@ -77,7 +76,6 @@ class TagLookup(AtRegistry[ManifestInRegistry, Resolution]):
         node = await self.node_identity()
         found = await self._context.manifests.resolve(
             self._asked(identity, login),
-            None if self._requests.policy.shares_results else NoCollapser(),
             as_node=identity.is_node,
             shows_deletion=identity == (node or ANONYMOUS),
         )

@@ -6,7 +6,7 @@ from typing import Protocol
 
 from app.access.rules.facts import Fact
 from app.content.key import ContentKey
-from app.content.location import Requested
+from app.content.location import BlobInRegistry, ManifestInRegistry
 from app.content.names import Name
 
 # ruff: noqa: ARG002 -- the defaults are those of a node without peers
@@ -78,7 +78,7 @@ class Peers(Protocol):
         """Return the names of the peers that know a principal to be allowed in a scope."""
         return ()
 
-    async def public_facts(self, location: Requested) -> Sequence[Fact] | None:
+    async def public_facts(self, location: BlobInRegistry | ManifestInRegistry) -> Sequence[Fact] | None:
         """Have the node that does so for the whole cluster request a blob or manifest anonymously.
 
         Return the resulting facts, or None if this node must ask upstream itself.

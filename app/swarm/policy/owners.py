@@ -27,7 +27,7 @@ from dataclasses import dataclass
 from functools import cached_property
 from hashlib import blake2b
 from heapq import nlargest
-from itertools import compress, takewhile
+from itertools import compress
 
 from cachetools import FIFOCache
 
@@ -183,17 +183,6 @@ class LiveMembers:
     @cached_property
     def _by_age(self) -> list[Member]:
         return sorted(self.members.members, key=lambda one: one.life)
-
-    def ahead(self, name: int, *, without: Collection[str]) -> list[Member]:
-        """Return the nodes that this node can ask to resolve a tag or URL, instead of asking upstream itself.
-
-        `name` is the hash of the tag or URL. The result has up to FIRST_REMEMBERED nodes that have a higher score for
-        that hash than this node, and are not in `without`. Nodes in this node's cells (groups of nodes in a large zone)
-        come first.
-        """
-        orders = (nodes.order(name, zone=None) for nodes in (*self.cells, self.members))
-        found = {one.name: one for order in orders for one in takewhile(lambda one: one.name != self.me.name, order)}
-        return [one for one in found.values() if one.name not in without][:FIRST_REMEMBERED]
 
     def next_owner(self, chunk: int, *, without: Collection[str] = ()) -> Member | None:
         """Return the first of the chunk's owners that is not this node, or None if there is no such owner.
