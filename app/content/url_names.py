@@ -1,22 +1,22 @@
-"""The names under which a URL is shown. Any part of a URL may be a secret, even a folder: `/t/TOKEN/channel/file`."""
+"""The names under which a URL is shown. Any part of a path may be a secret, as in `/t/TOKEN/file` or `/s/TOKEN`."""
 
-import re
+import hashlib
 from urllib.parse import urlsplit
 
-# Some servers take a whole path as one segment, with escaped slashes.
-_FOLDERS = re.compile(r"\A(?:/|%(?:25)*2f).*(?:/|%(?:25)*2f)", re.IGNORECASE | re.DOTALL)
-_PARAMETERS = re.compile(r";|%(?:25)*3b", re.IGNORECASE)
+_ID_DIGITS = 8
 
 
-def last_segment(path: str) -> str:
-    """Return a URL's path with `…` in place of its folders, and without parameters such as `;jsessionid=…`."""
-    return _PARAMETERS.split(_FOLDERS.sub("/…/", path), 1)[0]
+def hidden_path(path: str) -> str:
+    """Return a short ID that stands for a URL's path, such as `/…3f9a1c2e`."""
+    if path in ("", "/"):
+        return path
+    return "/…" + hashlib.sha256(path.encode(errors="surrogatepass")).hexdigest()[:_ID_DIGITS]
 
 
 def public_name(url: str) -> str:
-    """Return the name for logs, errors and lists, such as `https://host/…/file`."""
+    """Return the name for logs, errors and lists, such as `https://host/…3f9a1c2e`."""
     parts = urlsplit(url)
-    return f"{parts.scheme}://{parts.netloc.rpartition('@')[2]}{last_segment(parts.path)}"
+    return f"{parts.scheme}://{parts.netloc.rpartition('@')[2]}{hidden_path(parts.path)}"
 
 
 def exact_name(url: str) -> str:

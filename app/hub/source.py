@@ -53,7 +53,7 @@ class HubSource:
 
     def __init__(self, url: str, api: HubApi) -> None:
         self.url = url
-        self.name = public_name(f"{url}/").removesuffix("/")  # For messages, because a folder may be a token.
+        self.name = public_name(url.removesuffix("/"))  # For messages, because a folder may be a token.
         self.host = urlsplit(url).netloc
         self._api = api
 

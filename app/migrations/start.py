@@ -51,9 +51,9 @@ def migrate(layout: Layout, read_goals: ReadGoals) -> dict[Path, str]:
             file_headers.join_in_kept_copies(layout, documents)
             kept_copies.complete(layout, documents, read_goals)
             access_facts.convert(layout, documents, read_goals)
-            url_labels.shorten(layout, documents)
             if documents.obstacle is None:
                 documents.create_empty(finished)
+        url_labels.hide_paths(layout, documents)
     if documents.obstacle is not None:
         log.warning("the cache is usable, but its migration continues at the next start: %s", documents.obstacle)
     return documents.unsaved

@@ -1,24 +1,25 @@
-"""Removes the folders from the URLs in `labels.json`, because they may have a token.
+"""Removes the paths from the URLs in `labels.json`, because any part of a path may be a token.
 
-Format 2 has each URL with its whole path. A name of more than 512 characters was truncated and ends with `…`, so its
-last segment may be a part of a folder.
+Format 2 has each URL with its whole path, and 0.9.0 wrote the last segment. 0.9.0 can read today's names, so they need
+no new format. Instead, this step runs at every start, which also covers what 0.9.0 has written after a rollback.
 """
 
+import hashlib
 import re
 
 from app.cache.layout import Layout
 from app.migrations.documents import Documents
 
-_FOLDERS = re.compile(r"\A(\w+://[^/]*)/(?:.*…\Z|.*(?:/|%(?:25)*2f))", re.IGNORECASE | re.DOTALL)
+_WITH_PATH = re.compile(r"(\w+://[^/]*)(?!/…[0-9a-f]{8}\Z)(/.+)", re.DOTALL)
 
 
-def shorten(layout: Layout, documents: Documents) -> None:
-    """Leave only the host and the last segment in the label of each file."""
+def hide_paths(layout: Layout, documents: Documents) -> None:
+    """Leave only the host and a short ID in the label of each file."""
     saved = documents.read(layout.labels)
     is_changed = False
     for label in saved.get("labels", ()):
-        if label["kind"] == "file" and (name := _FOLDERS.sub(r"\1/…/", label["name"])) != label["name"]:
-            label["name"] = name
+        if label["kind"] == "file" and (url := _WITH_PATH.fullmatch(label["name"])):
+            label["name"] = f"{url[1]}/…{hashlib.sha256(url[2].encode(errors='surrogatepass')).hexdigest()[:8]}"
             is_changed = True
     if is_changed:
         documents.replace(layout.labels, saved)

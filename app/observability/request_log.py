@@ -17,7 +17,7 @@ from prometheus_fastapi_instrumentator import Instrumentator
 from prometheus_fastapi_instrumentator.metrics import Info
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
-from app.content.url_names import last_segment
+from app.content.url_names import hidden_path
 from app.observability.metrics import Metrics
 from app.response_outcome import ResponseOutcome
 
@@ -125,7 +125,7 @@ def shown_path(raw_path: bytes) -> str:
     if (url := _URL.match(path)) is None:
         return path
     front, user = "/…" if url["front"] else "", "***@" if url["user"] else ""
-    return f"{front}{url['route']}{url['scheme'] or ''}{user}{url['host']}{last_segment(url['path'])}"
+    return f"{front}{url['route']}{url['scheme'] or ''}{user}{url['host']}{hidden_path(url['path'])}"
 
 
 def instrument(app: FastAPI, metrics: Metrics, hubs: Iterable[str]) -> None:

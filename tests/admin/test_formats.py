@@ -68,7 +68,7 @@ def test_reported_download() -> None:
     )
     copies.record_upstream_bytes(content, ByteRange(65_536, 131_073))
     (received,) = copies.newest_first()
-    assert (received.name, received.bitmap) == ("files.test/a", 0b110)
+    assert (received.name, received.bitmap) == ("files.test/…6a50dc85", 0b110)
     assert received.content == "89f1d4a964e2692ae74d5aca131b2c0b"
 
 

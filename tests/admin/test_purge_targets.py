@@ -23,10 +23,10 @@ DIGEST = "sha256:" + "ab" * 32
         pytest.param(f"{DIGEST}@Host:5000", ContentKey, f"{DIGEST}@host:5000", id="parts that only claim a digest"),
         pytest.param("url:" + "0" * 64, ContentKey, "url:" + "0" * 64, id="the key of a file"),
         pytest.param(
-            "https://host/a?sig=secret", FileReference, "https://host/a?…", id="a URL, shown without its query"
+            "https://host/a?sig=secret", FileReference, "https://host/…6a50dc85?…", id="a URL, shown without its query"
         ),
         pytest.param(
-            "https://me:secret@host/a", FileReference, "https://host/a", id="a URL, shown without its password"
+            "https://me:secret@host/a", FileReference, "https://host/…6a50dc85", id="a URL, shown without its password"
         ),
     ],
 )

@@ -1,6 +1,7 @@
 """Tests of `copies`: how often upstream sent the same bytes, to one node and to several together."""
 
 import gc
+import re
 from collections.abc import Sequence
 
 import pytest
@@ -59,7 +60,8 @@ def after(*downloads: Sequence[tuple[Content, int, int]]) -> Image:
 
 def test_three_nodes_that_share_the_download_make_one_copy() -> None:
     image = after(*([(content("a", 3 * MIB), start, start + MIB)] for start in (0, MIB, 2 * MIB)))
-    assert (image.name, image.size_bytes, image.upstream_bytes) == ("store.test/…/disk.img", 3 * MIB, 3 * MIB)
+    assert re.fullmatch("store.test/…[0-9a-f]{8}", image.name)
+    assert (image.size_bytes, image.upstream_bytes) == (3 * MIB, 3 * MIB)
     assert image.copies == 1
 
 
@@ -146,10 +148,8 @@ def test_the_number_of_pieces_is_limited(size: int) -> None:
 
 def test_long_names_are_truncated() -> None:
     node = UpstreamDownloads("cluster")
-    node.record_upstream_bytes(
-        content("a", 10, FileAtUrl("https://host.test/" + "a" * 1000, requester=Requester.NODE)), ByteRange(0, 10)
-    )
-    assert single_image([node]).name == "host.test/" + "a" * (NAME_LENGTH_MAX - 11) + "…"
+    node.record_upstream_bytes(blob("a" * 1000, b"layer"), ByteRange(0, 5))
+    assert single_image([node]).name == "reg.test/" + "a" * (NAME_LENGTH_MAX - 10) + "…"
 
 
 def test_only_hosts_are_reported_if_access_to_content_is_restricted() -> None:
@@ -231,12 +231,20 @@ def test_credentials_are_not_kept() -> None:
         (
             "cluster",
             FileAtUrl("https://acct.blob.test:8443/a/b%20c?sv=1&sig=secret", requester=Requester.NODE),
-            "acct.blob.test:8443/…/b%20c",
+            "acct.blob.test:8443/…60a6a92c",
         ),
-        ("cluster", FileAtUrl("https://user:secret@host.test/a#secret", requester=Requester.NODE), "host.test/a"),
-        ("cluster", FileAtUrl("https://host.test/a;jsessionid=secret", requester=Requester.NODE), "host.test/a"),
+        (
+            "cluster",
+            FileAtUrl("https://user:secret@host.test/a#secret", requester=Requester.NODE),
+            "host.test/…6a50dc85",
+        ),
+        (
+            "cluster",
+            FileAtUrl("https://host.test/a;jsessionid=secret", requester=Requester.NODE),
+            "host.test/…78b69a57",
+        ),
         # Only anonymous requests have a public name.
-        ("auto", FileAtUrl("https://host.test/a", requester=Requester.NODE), "host.test/a"),
+        ("auto", FileAtUrl("https://host.test/a", requester=Requester.NODE), "host.test/…6a50dc85"),
         ("auto", FileAtUrl("https://host.test/a?sig=secret", requester=Requester.NODE), "host.test"),
         ("auto", FileAtUrl("https://host.test/a;jsessionid=secret", requester=Requester.NODE), "host.test"),
         (

@@ -51,7 +51,7 @@ def test_file_without_a_list_is_refused(text: str, message: str) -> None:
         ("keep: [{image: a, include: b}]", "only for models"),
         ("keep: [{model: 'hf://a/b', unpack: true}]", "only an image"),
         ("keep: [{model: org/name}]", "not valid for the key model"),
-        ("keep: [{image: 'https://host/file?sig=secret'}]", r"file\?… is not valid for the key image"),
+        ("keep: [{image: 'https://host/file?sig=secret'}]", r"/…\w{8}\?… is not valid for the key image"),
         ("keep: ['a b']", "entry 1: invalid image reference"),
     ],
 )

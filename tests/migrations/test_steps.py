@@ -15,6 +15,7 @@ from app.cache.ownership import CacheRefused, owned
 from app.content.key import ContentKey
 from app.content.names import Name, Resolution
 from app.content.reference import ImageReference
+from app.content.url_names import public_name
 from app.content.validator import Validator
 from app.keep.goal import Goal
 from app.keep.kept_copies import stored_kept_copies
@@ -203,19 +204,19 @@ class TestUrlLabels:
     @pytest.mark.parametrize(
         ("kind", "stored", "migrated"),
         [
-            ("file", "https://a.test/t/secret/tool.conda", "https://a.test/…/tool.conda"),
-            ("file", "https://a.test/t%2Fsecret%2Ftool.conda", "https://a.test/…/tool.conda"),
-            ("file", "https://a.test/t/truncated-secr…", "https://a.test/…/"),
-            ("file", "https://a.test/…/tool.conda", "https://a.test/…/tool.conda"),
-            ("file", "https://a.test/tool.conda", "https://a.test/tool.conda"),
+            ("file", "https://a.test/t/secret/tool.conda", public_name("https://a.test/t/secret/tool.conda")),
+            ("file", "https://a.test/…/secret", "https://a.test/…b74be4c4"),
+            ("file", "https://a.test/secret", "https://a.test/…0f7cb888"),
+            ("file", "https://a.test/…0123abcd", "https://a.test/…0123abcd"),
             ("model", "hf://org/model/a@c", "hf://org/model/a@c"),
         ],
     )
-    def test_folders_leave_the_disk(self, layout: Layout, kind: str, stored: str, migrated: str) -> None:
+    def test_paths_leave_the_disk(self, layout: Layout, kind: str, stored: str, migrated: str) -> None:
         label = {"kind": kind, "name": stored, "content": "url:1", "size": 2}
-        write(layout.labels, {"consent": "auto", "labels": [label]})
-        migrate(layout, list)
-        assert read(layout.labels) == {"consent": "auto", "labels": [label | {"name": migrated}]}
+        for _ in range(2):  # 0.9.0 writes such names again after a rollback.
+            write(layout.labels, {"consent": "auto", "labels": [label]})
+            migrate(layout, list)
+            assert read(layout.labels) == {"consent": "auto", "labels": [label | {"name": migrated}]}
 
     async def test_labels_that_the_disk_refused_are_used_and_saved_later(self, layout: Layout) -> None:
         def saved(name: str) -> dict[str, object]:

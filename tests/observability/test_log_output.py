@@ -2,10 +2,12 @@
 
 import json
 import logging
+import re
 from collections.abc import Iterator
 
 import pytest
 
+from app.content.url_names import public_name
 from app.observability import logs
 from app.observability.logs import Repetitions, silence_http_libraries
 from app.observability.recent_errors import RecentErrors
@@ -100,21 +102,26 @@ def test_warnings_about_a_failing_disk_are_shown_once_a_minute() -> None:
 @pytest.mark.parametrize(
     ("path", "shown"),
     [
-        (b"/blobs/http://user:secret@host.test/file", "/blobs/http://***@host.test/file"),
-        (b"/blobs/http%3A%2F%2Fuser%3Asecret%40host.test%2Ffile", "/blobs/http%3A%2F%2F***@host.test%2Ffile"),
-        (b"/blobs/https://host.test/file?sig=secret", "/blobs/https://host.test/file"),
-        (b"/blobs/https://host.test/t/secret/team/file", "/blobs/https://host.test/…/file"),
-        (b"/blobs/https:/host.test/t/secret/", "/blobs/https:/host.test/…/"),
-        (b"/blobs/https://host.test/secret/blobs/file;id=secret", "/blobs/https://host.test/…/file"),
-        (b"/blobs/https%3A%2F%2Fhost.test%2Fsecret%2Ffile", "/blobs/https%3A%2F%2Fhost.test/…/file"),
-        (b"/blobs/host.test/secret/file", "/blobs/host.test/…/file"),
-        (b"/t/secret/blobs/https://host.test/file", "/…/blobs/https://host.test/file"),
-        (b"/api/v1/contents/https:%2F%2Fhost.test%2Fsecret%2Ffile", "/api/v1/contents/https:%2F%2Fhost.test/…/file"),
+        (b"/blobs/http://user:secret@host.test/file", "/blobs/http://***@host.test/…ID"),
+        (b"/blobs/http%3A%2F%2Fuser%3Asecret%40host.test%2Ffile", "/blobs/http%3A%2F%2F***@host.test/…ID"),
+        (b"/blobs/https://host.test/file?sig=secret", "/blobs/https://host.test/…ID"),
+        (b"/blobs/https://host.test/t/secret/team/file", "/blobs/https://host.test/…ID"),
+        (b"/blobs/https:/host.test/t/secret/", "/blobs/https:/host.test/…ID"),
+        (b"/blobs/https://host.test/secret/blobs/file;id=secret", "/blobs/https://host.test/…ID"),
+        (b"/blobs/https%3A%2F%2Fhost.test%2Fsecret%2Ffile", "/blobs/https%3A%2F%2Fhost.test/…ID"),
+        (b"/blobs/host.test/secret/file", "/blobs/host.test/…ID"),
+        (b"/t/secret/blobs/https://host.test/file", "/…/blobs/https://host.test/…ID"),
+        (b"/api/v1/contents/https:%2F%2Fhost.test%2Fsecret%2Ffile", "/api/v1/contents/https:%2F%2Fhost.test/…ID"),
         (b"/api/v1/contents/docker.io/library/app:v1", "/api/v1/contents/docker.io/library/app:v1"),
         (b"/v2/library/alpine/blobs/sha256:0", "/v2/library/alpine/blobs/sha256:0"),
-        (b"/blobs/https://host.test/a@b", "/blobs/https://host.test/a@b"),
+        (b"/blobs/https://host.test/a@b", "/blobs/https://host.test/…ID"),
         (b"/v2/library/alpine/manifests/3.20", "/v2/library/alpine/manifests/3.20"),
     ],
 )
 def test_logged_paths_have_no_passwords_or_signatures(path: bytes, shown: str) -> None:
-    assert shown_path(path) == shown
+    assert re.sub("…[0-9a-f]{8}$", "…ID", shown_path(path)) == shown
+
+
+def test_log_and_lists_give_a_url_the_same_id() -> None:
+    url = "https://host.test/s/secret?download=1"
+    assert shown_path(f"/blobs/{url}".encode()) == f"/blobs/{public_name(url)}"
