@@ -11,7 +11,7 @@
     │   └── RangesUnsupported           the source can only be read from the beginning
     ├── ContentError                    no source can help
     │   ├── ContentUnknown              neither upstream nor a peer has it (404)
-    │   │   └── UnknownWithoutLogin     the node's credential provider had no current password
+    │   │   └── UnknownWithoutLogin     the request lacked a login that containerd may have
     │   ├── ContentChanged              upstream has a new version, so the started response cannot be completed
     │   ├── DigestMismatch              the complete content does not match its digest
     │   ├── NotCached                   no room for a download
@@ -20,10 +20,11 @@
     │   ├── UpstreamDenied              401, 403: it requires another credential
     │   │   ├── UpstreamBlocked         the 403 of a firewall or a CDN, which says nothing about the credential
     │   │   ├── LoginWanted             a challenge that containerd should answer with its pull secret
-    │   │   ├── AnonymousDeniedToo      the node credential was denied, and then an anonymous token
+    │   │   ├── LoginDenied             the login itself was denied, which may concern other repositories too
     │   │   └── NodeNotLoggedIn         the node's credential provider had no current password
     │   ├── UpstreamUnavailable         no usable response, such as 429; other clients may get one
     │   │   ├── UpstreamDown            no connection, no response, or 5xx: an outage
+    │   │   │   ├── PageInsteadOfToken  a token server sends a page
     │   │   │   └── UpstreamUnresolved  DNS gives no address
     │   │   ├── UpstreamRejected        another 4xx, such as 400 for an expired signature
     │   │   └── UpstreamUntrusted       its certificate is not trusted
@@ -38,8 +39,6 @@ with numbers, and what happens next. It must never contain a credential, a signa
 
 from typing import Self
 
-from app.response_date import ResponseDate
-
 NODE_CREDENTIAL_ADVICE = "give the node a credential with --registry-auth, which lets every pod pull what it opens"
 """The advice that error responses and the doctor give if upstream denies a request. If you reword it, retain the
 warning that every pod can then pull the images that the node's credential can access."""
@@ -47,9 +46,6 @@ warning that every pod can then pull the images that the node's credential can a
 
 class PeerdError(Exception):
     """Base of the errors with which a request for content can fail."""
-
-    response_date: ResponseDate | None = None
-    """When upstream sent this error, if the node repeats the error from memory without a new request."""
 
 
 class SourceError(PeerdError):
@@ -93,10 +89,10 @@ class ContentUnknown(ContentError):
 
 
 class UnknownWithoutLogin(ContentUnknown):
-    """Upstream responded with 404 while the node's credential provider had no current password.
+    """Upstream responded with 404 to a request that lacked a login, so the content may exist.
 
-    Some registries respond with 404 for private content if the request has no valid login. So the content may exist,
-    and upstream may serve it once the provider has a current password (see `NodeNotLoggedIn`).
+    The node's credential provider had no current password (see `NodeNotLoggedIn`), or a mirror did not get its headers
+    from `hosts.toml`.
     """
 
 
@@ -155,8 +151,8 @@ class LoginWanted(UpstreamDenied):
     """A registry wants a token, and the client should be asked for its pull secret first. This denies nobody."""
 
 
-class AnonymousDeniedToo(UpstreamDenied):
-    """A registry has denied the node credential, and then the anonymous token that the node tried in its place."""
+class LoginDenied(UpstreamDenied):
+    """A token server has denied a login, or a registry without one has responded to a password with 401."""
 
 
 class NodeNotLoggedIn(UpstreamDenied):
@@ -168,11 +164,9 @@ class NodeNotLoggedIn(UpstreamDenied):
 
     @classmethod
     def after(cls, denial: UpstreamDenied) -> Self:
-        """Return `denial` as this error, with the same status, challenge and date."""
+        """Return `denial` as this error, with the same status and challenge."""
         message = f"{denial}; peerd has no current password from the kubelet's credential provider"
-        error = cls(message, status=denial.status, challenge=denial.challenge)
-        error.response_date = denial.response_date
-        return error
+        return cls(message, status=denial.status, challenge=denial.challenge)
 
 
 class UpstreamUnavailable(UpstreamError):
@@ -187,12 +181,12 @@ class UpstreamUnavailable(UpstreamError):
         self.retry_after_seconds = retry_after_seconds
 
 
-class PageInsteadOfToken(UpstreamUnavailable):
-    """A registry's token server has responded with an HTML page, as during maintenance."""
-
-
 class UpstreamDown(UpstreamUnavailable):
     """Upstream has an outage, as far as this node can tell: no address, no connection, no response, or status 5xx."""
+
+
+class PageInsteadOfToken(UpstreamDown):
+    """A registry's token server has responded with an HTML page, as during maintenance."""
 
 
 class UpstreamUnresolved(UpstreamDown):
@@ -211,7 +205,15 @@ class UpstreamRejected(UpstreamUnavailable):
 
 
 class UpstreamUntrusted(UpstreamUnavailable):
-    """Upstream's certificate is not trusted. The problem is logged once, and not for each request that fails."""
+    """Upstream's certificate is not trusted. The problem is logged once, and not for each request that fails.
+
+    `has_expired` says that nothing else is wrong with the certificate. No client can reach upstream then, whereas
+    containerd may well trust a CA that peerd lacks.
+    """
+
+    def __init__(self, message: str, *, has_expired: bool = False) -> None:
+        super().__init__(message)
+        self.has_expired = has_expired
 
 
 class UpstreamForbidden(UpstreamError):
@@ -267,16 +269,6 @@ def anew(error: PeerdError) -> PeerdError:
     """
     copy = type(error).__new__(type(error), *error.args)
     copy.__dict__.update(error.__dict__)
-    return copy
-
-
-def repeated(error: PeerdError, responded_at: float, *, now: float) -> PeerdError:
-    """Return a copy of a stored error, as `anew` does, with the date at which upstream sent it.
-
-    `responded_at` and `now` are in seconds of the same clock. An error that already has a date retains it.
-    """
-    copy = anew(error)
-    copy.response_date = error.response_date or ResponseDate.ago(now - responded_at)
     return copy
 
 

@@ -13,6 +13,7 @@ from app.access.background.skipped_layers import SkippedParts
 from app.access.checks.authorizer import Authorizer
 from app.access.checks.content_access import ContentAccess
 from app.access.checks.fallbacks import Fallbacks
+from app.access.node_requests import send_for_node
 from app.access.outages import OutageDetector
 from app.access.records.check_cache import CheckCache
 from app.access.records.cluster import ClusterFacts
@@ -67,7 +68,13 @@ class AccessControl:
     ) -> None:
         repositories = Repositories({one.name: one.url for one in settings.registry})
         local = LocalFacts(
-            core.cache, store.images, kept, repositories, is_listed=upstream.is_trusted, listener=listener
+            core.cache,
+            store.images,
+            kept,
+            repositories,
+            is_listed=upstream.is_trusted,
+            knows_images=store.knows_images,
+            listener=listener,
         )
         self.store = local.store
         replication = Replication(
@@ -75,7 +82,7 @@ class AccessControl:
         )
         self.facts = ClusterFacts(local, peers, replication, kept, core.blob_finder.fingerprints)
         tasks.keep_running(self.store.run, name="tidying facts")
-        tasks.keep_running(self.store.sync_revocations, name="syncing revocations")
+        tasks.keep_running(self.store.sync, name="syncing facts")
         tasks.keep_running(replication.repeat_denials, name="repeating denials")
         redirects = Redirects(core.blob_finder.keys, local.vouches, tasks)
         upstream.follow_redirects(redirects.note)
@@ -100,6 +107,7 @@ class AccessControl:
         mode = Mode(settings.consent)
         configured = partial(replace, shares_imports=settings.air_gapped, checks_each_pull=settings.consent_ttl is None)
         policy = configured(POLICIES[mode])
+        core.manifests.download = partial(send_for_node, upstream, upstream.manifest)
         if policy.guards_digests:
             core.manifests.origins = self.facts
         check_cache = CheckCache(time.monotonic)

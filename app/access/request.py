@@ -51,7 +51,6 @@ class ContentVersion[T]:
             requested by digest, or is not cached.
         is_public: whether the version is known to be a response to an anonymous request, without any fact.
         usable_until: after this time, in seconds since the epoch, upstream forbids serving the version as a fallback.
-        may_be_page: whether the response may be a login or maintenance page. It then ends no denial.
     """
 
     key: ContentKey | None
@@ -60,16 +59,13 @@ class ContentVersion[T]:
     response_date: ResponseDate | None = None
     is_public: bool = False
     usable_until: float = math.inf
-    may_be_page: bool = False
 
     def with_size(self, size: int | None) -> ContentVersion[T]:
         """Return a copy of this version with another size.
 
         This runs for every request, and `dataclasses.replace` would be slow.
         """
-        return ContentVersion(
-            self.key, self.details, size, self.response_date, self.is_public, self.usable_until, self.may_be_page
-        )
+        return ContentVersion(self.key, self.details, size, self.response_date, self.is_public, self.usable_until)
 
 
 @dataclass(frozen=True, slots=True)
@@ -177,17 +173,21 @@ class UpstreamLookup[T](ABC):
         """
         return 0.0
 
-    async def has_failed_login(self, identity: Identity) -> bool:  # noqa: ARG002 -- for subclasses
-        """Return whether a registry has neither accepted nor denied the identity's last login, as with a 429."""
-        return False
-
-    async def sends_credential(self, identity: Identity) -> bool:  # noqa: ARG002 -- for subclasses
-        """Return whether `ask` sends the identity's credential. A registry gets some only after a challenge."""
-        return True
-
     def by_digest(self, version: ContentVersion[T]) -> tuple[AccessRequest[Any], UpstreamLookup[Any]] | None:  # noqa: ARG002
         """For a tag, return the request and the lookup for the manifest to which it has resolved; otherwise None."""
         return None
+
+    async def last_key(self) -> ContentKey | None:
+        """Return the digest that is requested, or to which the requested tag has last resolved; None if unknown."""
+        return None
+
+    async def sample(self) -> tuple[ContentKey, UpstreamLookup[Any]] | None:
+        """Return the key and the lookup of an image that was pulled from the same repository, or None."""
+        return None
+
+    async def rejects_password(self, identity: Identity) -> bool:  # noqa: ARG002 -- for subclasses
+        """Return whether a registry rejects an identity's password itself, whatever the repository."""
+        return False
 
     def error_for(self, client: Identity, errors: Mapping[Identity, PeerdError]) -> PeerdError:
         """Return the error that the client gets if upstream has authorized none of the identities in `errors`."""
@@ -252,6 +252,9 @@ class Kept(Protocol):
         A repository of images maps to one of its listed images. Any other scope maps to None.
         """
 
+    def is_known(self) -> bool:
+        """Return whether the keep list has been read."""
+
     def revision(self) -> object:
         """Return a value that changes whenever an earlier result of `scopes` or `keepers` may be outdated."""
 
@@ -279,6 +282,9 @@ class Kept(Protocol):
 
     def keeps(self, key: ContentKey, scope: Name) -> bool:
         """Return whether this node keeps the content `key` for the repository or URL `scope`."""
+
+    def keeps_as_public(self, key: ContentKey, scope: Name) -> bool:
+        """Return whether this node keeps `key` as a part of an image that was public when it was kept."""
 
     async def gets_page(self, scope: Name) -> bool | None:
         """Return whether upstream now sends this keeper a login or maintenance page in place of content.

@@ -10,7 +10,7 @@ from pathlib import Path
 from app.cache.capacity import blocks_of, table_blocks
 from app.cache.chunk_cache import ChunkCache
 from app.cache.layout import read_whole, write_whole
-from app.content.names import OWN_DOCUMENTS, Name, Resolution
+from app.content.names import DELETED_TAG, OWN_DOCUMENTS, Name, Resolution
 
 log = logging.getLogger(__name__)
 
@@ -80,8 +80,10 @@ class DocumentTable:
         return self._unsaved.get(path) or read_whole(path)
 
     def write(self, identity: str, text: str, kind: DocumentKind) -> None:
-        """Store a document. Raises OSError."""
+        """Store a document. Raises OSError, after which the text replaces an existing document only in memory."""
         path = self._path_of(identity)
+        if identity in self:
+            self._unsaved[path] = text
         size = write_whole(path, text)
         self._unsaved.pop(path, None)
         self._remove(identity)
@@ -92,6 +94,7 @@ class DocumentTable:
         if identity not in self:
             return False
         self._remove(identity)
+        self._unsaved.pop(self._path_of(identity), None)
         with contextlib.suppress(OSError):
             self._path_of(identity).unlink()
         return True
@@ -182,7 +185,7 @@ class NameTable:
     def put(self, name: Name, resolution: Resolution) -> list[Name]:
         """Store the lasting part of a resolution, and return the names that were deleted to stay within the limit.
 
-        If the disk refuses the write, a warning is logged and the resolution is lost, but nothing is raised.
+        If the disk refuses the write, a warning is logged, and a name that was not stored before is lost.
         """
         try:
             self._table.write(name.identity, resolution.lasting.to_json(), _kind_of(resolution))
@@ -205,6 +208,8 @@ class NameTable:
 
 def _kind_of(resolution: Resolution) -> DocumentKind:
     """Return the kind of a stored name. The name is only a hash, so the kind is inferred from its resolution."""
+    if resolution == DELETED_TAG:
+        return DocumentKind.IMAGE
     if resolution.digest is None:
         return DocumentKind.FILE if resolution.commit is None else DocumentKind.MODEL
     if resolution.media_type is None:  # A file's digest is stored with a size, and a kept tag's digest without.

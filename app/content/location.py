@@ -21,7 +21,7 @@ class Login:
     """How to log in at a registry for one request.
 
     Attributes:
-        is_new: whether to ignore the remembered token and any remembered failure, so that the response is current.
+        is_new: whether to ignore the remembered token, so that the response is current.
         stops_at_challenge: whether to raise LoginWanted instead of requesting a token.
     """
 
@@ -39,6 +39,7 @@ class BlobInRegistry:
         can_log_in: whether the client has sent no credential yet, but would send peerd its pull secret after an
             authentication challenge.
         has_pull_token: whether the request belongs to a pull of containerd, which has logged in at peerd.
+        as_node: whether the request is sent with the node credential, instead of `authorization` or anonymously.
     """
 
     registry: str
@@ -49,6 +50,7 @@ class BlobInRegistry:
     requester: Requester = field(kw_only=True)
     can_log_in: bool = field(default=False, kw_only=True, compare=False)
     has_pull_token: bool = field(default=False, kw_only=True, compare=False)
+    as_node: bool = field(default=False, kw_only=True)
     login: Login = field(default=Login(), kw_only=True, repr=False, compare=False)
 
     @property
@@ -71,6 +73,7 @@ class ManifestInRegistry:
         can_log_in: whether the client has sent no credential yet, but would send one after an authentication challenge.
         has_pull_token: whether the request belongs to a pull of containerd, which has logged in at peerd.
         begins_pull: whether a request by digest is the first of a pull. A request for a tag always is.
+        as_node: whether the request is sent with the node credential, instead of `authorization` or anonymously.
     """
 
     registry: str
@@ -83,6 +86,7 @@ class ManifestInRegistry:
     requester: Requester = field(kw_only=True)
     can_log_in: bool = field(default=False, kw_only=True, compare=False)
     has_pull_token: bool = field(default=False, kw_only=True, compare=False)
+    as_node: bool = field(default=False, kw_only=True)
     login: Login = field(default=Login(), kw_only=True, repr=False, compare=False)
 
     @property
@@ -109,6 +113,7 @@ class ListInRegistry:
     query: str = field(default="", repr=False)
     authorization: str | None = field(default=None, repr=False, compare=False)
     requester: Requester = field(kw_only=True)
+    as_node: bool = field(default=False, kw_only=True)
 
     @property
     def path(self) -> str:
@@ -197,6 +202,8 @@ class FileAtUrl:
 
 
 Location = BlobInRegistry | FileAtUrl
+
+InRegistry = BlobInRegistry | ManifestInRegistry | ListInRegistry
 
 Requested = BlobInRegistry | ManifestInRegistry | FileAtUrl
 """A location that a client can request: a blob, a manifest or a file."""

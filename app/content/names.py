@@ -7,7 +7,7 @@ a part of the cache's format (docs/development/design.md, Formats).
 import hashlib
 import json
 from dataclasses import dataclass, field, replace
-from typing import Annotated, Self
+from typing import Annotated, Final, Self
 
 from pydantic import AfterValidator, ConfigDict, Field, StrictBool, StrictFloat
 
@@ -75,9 +75,9 @@ class Name:
         return cls(hashlib.sha256(f"imported:{tag.identity}".encode()).hexdigest())
 
     @classmethod
-    def of_former(cls, tag: Name) -> Self:
-        """Return the lookup key for a tag's previous digest. It is stored only if that image was fully cached."""
-        return cls(hashlib.sha256(f"former:{tag.identity}".encode()).hexdigest())
+    def of_sample(cls, scope: Name) -> Self:
+        """Return the lookup key for the digest of the image that was last pulled from a repository."""
+        return cls(hashlib.sha256(f"sample:{scope.identity}".encode()).hexdigest())
 
     @classmethod
     def of_kept(cls, name: Name) -> Self:
@@ -204,3 +204,7 @@ class Resolution:
     def from_json(cls, text: str | bytes) -> Self:
         """Parse the result of `to_json`. Raises ValueError if it is invalid."""
         return validated(cls, parsed(text))
+
+
+DELETED_TAG: Final = Resolution(None, media_type=f"{OWN_DOCUMENTS}deleted-tag")
+"""What a tag resolves to after the registry has deleted it."""

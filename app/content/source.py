@@ -341,11 +341,10 @@ class Upstream(Source, Protocol):
         The body has the range that the request headers in `selection` name, or else the whole content.
         """
 
-    async def manifest_stat(self, location: ManifestInRegistry, *, client_only: bool = False) -> ManifestStat:
+    async def manifest_stat(self, location: ManifestInRegistry) -> ManifestStat:
         """Return the digest, type and size of the manifest that `location` currently refers to.
 
-        This sends a HEAD request, and a GET if the response to HEAD does not show that the content is a manifest. With
-        `client_only`, the node credential is not used.
+        This sends a HEAD request, and a GET if the response to HEAD does not show that the content is a manifest.
         """
 
     async def manifest(self, location: ManifestInRegistry) -> tuple[bytes, str]:
@@ -360,9 +359,6 @@ class MetadataSource(Protocol):
 
     async def find(self, keys: Sequence[ContentKey]) -> Stat | None:
         """Return the size and media type of the content under any of `keys`, or None if it is unknown."""
-
-    async def has_whole(self, keys: Sequence[ContentKey]) -> bool:
-        """Return whether this source has the complete content under any of `keys`."""
 
     async def resolve(self, name: Name) -> Resolution | None:
         """Return what a tag or URL last resolved to according to any one node, or None if that is unknown."""

@@ -4,7 +4,7 @@ A lookup asks the hub whether it accepts an identity (no token, or the client's 
 `Authorizer` then decides whether the client is served.
 """
 
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 
 from app.access.request import ContentVersion, Inconclusive, UpstreamLookup
 from app.access.rules.decision import ANONYMOUS, Identity
@@ -152,8 +152,7 @@ class ResponseLookup(UpstreamLookup[Responded]):
             if stored.response.is_masked:
                 raise Inconclusive("the hub hides the hashes of files from anonymous requests")
         responded = Responded(pinned, stored, credential)
-        version = _version(self._metadata, found, responded, is_private=credential is not None)
-        return replace(version, may_be_page=pinned.is_html_file)
+        return _version(self._metadata, found, responded, is_private=credential is not None)
 
     async def last_known(self, identity: Identity) -> ContentVersion[Responded] | None:
         """Return the last stored response that the hub may have sent to `identity`, or None if no node has any."""

@@ -8,7 +8,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 
 from app.access.checks.content_access import ContentAccess
-from app.access.outages import Fallback, NoUsableResponse
+from app.access.outages import Fallback, NoUsableResponse, Waiter
 from app.content.location import FileAtUrl
 from app.content.login_pages import is_page
 from app.content.names import Resolution
@@ -135,9 +135,8 @@ class Repository:
             return Fallback(serve, needs_outage=known is None, is_reusable=False)
 
         if self.version.is_current:
-            return await self.access.outages.result_or_fallback(
-                (location.url, self.version.is_private), location, ask, fallback
-            )
+            request = (location.url, self.version.is_private)
+            return await self.access.outages.result_or_fallback(Waiter(request, request), location, ask, fallback)
         return await without_hub(await self.metadata.last_response(target, is_private=self.version.is_private))
 
     async def _derived(self, target: Target) -> HubResponse:

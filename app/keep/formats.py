@@ -135,12 +135,13 @@ class KeptCopy:
         parts: the size in bytes of each manifest, blob, file and hub response, by `Meta.content_id`.
         keys: the cache's content keys for the items in `parts`.
         is_private: whether this is a model that needs a token.
-        is_deleted: whether this is an image for which upstream's last response was 404.
+        is_deleted: whether upstream's last response about this image was 404, or a denial despite `is_public`.
         subject: the hash of the repository or URL (`Goal.subject`); empty if it is unknown.
         names: what the copy's tags, URLs and hub requests resolve to, so that these names can be resolved without
             upstream. The dictionary maps `Name.identity` to `Resolution.to_json()`.
         was_named: for an image, whether upstream itself has confirmed that the listed reference resolves to this
             version. A confirmation to another node that keeps the image counts too.
+        is_public: whether this is an image that was public while it was kept. It then stays so, whatever upstream says.
     """
 
     version: str
@@ -152,6 +153,7 @@ class KeptCopy:
     subject: str = ""
     names: dict[str, str] = field(default_factory=dict)
     was_named: bool = False
+    is_public: bool = False
 
     @cached_property
     def resolutions(self) -> dict[Name, Resolution]:

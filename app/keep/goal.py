@@ -50,7 +50,7 @@ class GoalProgress:
         unsuitable: the image and the reason, if the image cannot be unpacked on this node.
         is_hashed: whether this process has hashed the kept content.
         is_checked: whether this process has also found that the copy contains everything that a pull needs.
-        is_refused: whether upstream's last word to this keeper was a refusal. An outage does not end that.
+        refusal: upstream's last word to this node, if that was a refusal. An outage does not end that.
         checks: for an image, the number of checks in which upstream still had the version that this node keeps.
         failures: the number of failed attempts in a row.
         due_at: the time of the next attempt, on the clock of the event loop.
@@ -65,7 +65,7 @@ class GoalProgress:
     unsuitable: tuple[ImageReference, str] | None = None
     is_hashed: bool = False
     is_checked: bool = False
-    is_refused: bool = False
+    refusal: str | None = None
     checks: int = 0
     failures: int = 0
     due_at: float = 0.0

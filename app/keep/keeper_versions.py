@@ -13,6 +13,7 @@ from dataclasses import replace
 
 from cachetools import TTLCache
 
+from app.access.node_requests import send_for_node
 from app.access.records.replication import KEEPERS_ASKED_MAX
 from app.access.repositories import scope_of
 from app.content.digest import Digest
@@ -21,6 +22,7 @@ from app.content.location import BlobInRegistry, ManifestInRegistry
 from app.content.manifest_document import Platform
 from app.content.names import Name
 from app.content.reference import ImageReference
+from app.content.source import ManifestStat
 from app.errors import BadRequest, ContentUnknown, PeerdError
 from app.keep.formats import AdvertisementKind, KeptCopy, ranked
 from app.keep.goal import Goal
@@ -183,6 +185,10 @@ class KeeperVersions:
             for name in sorted(goal_of_keeper, key=lambda one: one not in same_platform)
         ]
 
+    async def stat(self, manifest: ManifestInRegistry) -> ManifestStat:
+        """Ask the registry about a manifest, bypassing all caches. Raises PeerdError if the request fails."""
+        return await send_for_node(self._upstream, self._upstream.manifest_stat, manifest)
+
     async def check_parts(self, image: ImageReference, version: str, *, only: str | None = None) -> None:
         """Raise ContentUnknown if upstream lacks a blob or child manifest that this platform needs of an image.
 
@@ -206,7 +212,7 @@ class KeeperVersions:
             if not (question.is_public or await self._upstream.can_log_in(location)):
                 return GoalReports()
             if question.part is None:
-                await asyncio.wait_for(self._upstream.manifest_stat(location), CHECK_SECONDS)
+                await asyncio.wait_for(self.stat(location), CHECK_SECONDS)
                 return GoalReports(is_at_upstream=True)
             await asyncio.wait_for(self.check_parts(image, kept_copy.version, only=question.part), CHECK_SECONDS)
         except ContentUnknown:

@@ -294,6 +294,11 @@ class KeptCopies:
             was_named = kept_copy.was_named or was_named
             self._change(goal_id, replace(kept_copy, seen_at=seen_at, was_named=was_named, is_deleted=is_deleted))
 
+    def note_public(self, goal_id: str) -> None:
+        """Record that a goal's kept copy is public."""
+        if (kept_copy := self._by_goal.get(goal_id)) is not None:
+            self._change(goal_id, replace(kept_copy, is_public=True))
+
     def give_up(self, goal_ids: Collection[str]) -> None:
         """Stop keeping the copies of these goals.
 

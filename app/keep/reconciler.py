@@ -182,7 +182,7 @@ class Reconciler:
                 log.exception("%s (kept) failed", reference)
             pause = self._pause_after(error, progress.failures)
             progress.state = "failed"
-            progress.why = str(error) or type(error).__name__
+            progress.why = progress.refusal or str(error) or type(error).__name__
             progress.failures += 1
         else:
             pause = self._interval_seconds * (SLOW_INTERVALS if isinstance(progress.upstream_state, Deleted) else 1)
@@ -247,7 +247,7 @@ class Reconciler:
         goal = progress.goal
         if progress.failures:
             yield AdvertisementKind.FAILS.about(goal.id)
-        if progress.is_refused:
+        if progress.refusal and self._kept_copies.get(goal.id):
             yield AdvertisementKind.REFUSED.about(goal.id)
         if (kept_copy := self._kept_copies.get(goal.id)) and (kept_copy.is_deleted or not progress.is_resolved):
             yield AdvertisementKind.IRREPLACEABLE.about(goal.id)

@@ -6,6 +6,7 @@ A cleanup in the registry may delete some manifests or blobs, but leave the tag 
 import asyncio
 from dataclasses import replace
 
+from app.access.node_requests import send_for_node
 from app.content.image_walk import ImageWalk
 from app.content.location import BlobInRegistry, ManifestInRegistry
 from app.content.manifest_document import Platform
@@ -43,7 +44,10 @@ async def check_parts(
 
     async def ask(part: ManifestInRegistry | BlobInRegistry) -> None:
         async with slots:
-            await (upstream.stat(part) if isinstance(part, BlobInRegistry) else upstream.manifest_stat(part))
+            if isinstance(part, BlobInRegistry):
+                await send_for_node(upstream, upstream.stat, part)
+            else:
+                await send_for_node(upstream, upstream.manifest_stat, part)
 
     try:
         async with asyncio.TaskGroup() as group:

@@ -53,6 +53,10 @@ class KeptRepositories:
         self._list = versions.list
         self._content_of = content_of
 
+    def is_known(self) -> bool:
+        """Return whether the keep list has been read."""
+        return self._list.entries is not None
+
     def revision(self) -> int:
         """Return a counter that grows whenever an earlier result of `scopes` or `keepers` may be outdated."""
         return self._list.revision
@@ -95,6 +99,10 @@ class KeptRepositories:
     def keeps(self, key: ContentKey, scope: Name) -> bool:
         """Return whether the content `key` belongs to one of this node's kept copies in the repository `scope`."""
         return any(key.text in kept.parts or key.text in kept.keys for kept in self._list.copies_in(scope))
+
+    def keeps_as_public(self, key: ContentKey, scope: Name) -> bool:
+        """Return whether this node keeps `key` as a part of an image that was public when it was kept."""
+        return any(kept.is_public and key.text in kept.parts for kept in self._list.copies_in(scope))
 
     async def gets_page(self, scope: Name) -> bool | None:
         """Return whether upstream sends this node a login or maintenance page instead of the repository's content.

@@ -7,6 +7,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from enum import Enum, auto
 
+from app.access.background.readiness import shown_time
 from app.access.rules.decision import is_refusal
 from app.errors import PeerdError
 
@@ -54,7 +55,7 @@ class Deleted:
     Attributes:
         version: the result of `version_to_keep`.
         is_confirmed: whether upstream has responded with 404 in this check. False means that the 404 came in an earlier
-            check, and upstream is down now.
+            check and upstream is down now, or that upstream denies an image that was public.
     """
 
     version: SeenVersion
@@ -118,15 +119,15 @@ def next_step(copy: CopyState, upstream_state: UpstreamState) -> SyncStep:
             return SyncStep.NOTHING
 
 
-def is_refused(upstream_state: UpstreamState, *, was: bool) -> bool:
-    """Return whether upstream refuses a keeper. A check without a usable response leaves that as it `was`."""
+def refusal_after(upstream_state: UpstreamState, earlier: str | None, *, now: float) -> str | None:
+    """Return how and since when upstream refuses a keeper, or None. A check that gets no answer changes nothing."""
     match upstream_state:
-        case LookupFailed(error):
-            return was or is_refusal(error)
-        case Outage():
-            return was
+        case LookupFailed(error) if earlier is None and is_refusal(error):
+            return f"{error}, since {shown_time(now)}"
+        case LookupFailed() | Outage():
+            return earlier
         case _:
-            return False
+            return None
 
 
 def version_to_keep(kept: Iterable[SeenVersion], seen: SeenVersion | None) -> SeenVersion | None:

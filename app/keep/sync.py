@@ -1,6 +1,7 @@
 """Makes one attempt to bring a goal into the cache: asks upstream, inspects the copy, and downloads if needed."""
 
 import asyncio
+import time
 from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager
 from dataclasses import replace
@@ -8,7 +9,7 @@ from functools import partial
 
 from app.access.background.readiness import Servable, Unservable
 from app.admin.puller import PullJob, Via
-from app.errors import ContentError, NotCached, UpstreamUnavailable
+from app.errors import ContentError, NotCached, PeerdError, UpstreamUnavailable
 from app.keep.formats import KeptCopy
 from app.keep.goal import Goal, GoalProgress
 from app.keep.kinds import KeepContext, KeptContent, content_of
@@ -21,8 +22,8 @@ from app.keep.rules import (
     SeenVersion,
     SyncStep,
     UpstreamState,
-    is_refused,
     next_step,
+    refusal_after,
 )
 
 PARALLEL_GOALS = 2
@@ -61,9 +62,13 @@ class Syncer:
         content = content_of(progress.goal, self._context)
 
         was_steady = progress.is_checked and progress.is_steady
-        progress.upstream_state = upstream_state = await content.ask(progress)
+        try:
+            progress.upstream_state = upstream_state = await content.ask(progress)
+        except PeerdError as error:
+            progress.refusal = refusal_after(LookupFailed(error), progress.refusal, now=time.time())
+            raise
         self._note(content, upstream_state)
-        progress.is_refused = content.kept_copy is not None and is_refused(upstream_state, was=progress.is_refused)
+        progress.refusal = refusal_after(upstream_state, progress.refusal, now=time.time())
 
         copy = await self._inspect(content, progress, was_steady=was_steady)
         if (via := _DOWNLOADS.get(next_step(copy, upstream_state))) is not None:
@@ -129,6 +134,8 @@ class Syncer:
             progress.access = replace(last, repeat_after=last.repeat_after - 1)
             return
         progress.access = await self._context.readiness.check(copy, partial(content.pull, kept_copy))
+        if isinstance(progress.access, Servable) and progress.access.is_public:
+            self._kept_copies.note_public(content.goal.id)
 
     # Downloading
 
@@ -199,7 +206,7 @@ class Syncer:
         return old if helps and isinstance(upstream_state, Resolved) and await content.is_at_upstream() else set()
 
     def _kept_copy_of(self, content: KeptContent, upstream_state: UpstreamState, job: PullJob) -> KeptCopy:
-        got = SeenVersion(job.versions[0], _seen_at(upstream_state))
+        old, got = content.kept_copy, SeenVersion(job.versions[0], _seen_at(upstream_state))
         return KeptCopy(
             got.version,
             got.seen_at,
@@ -209,6 +216,7 @@ class Syncer:
             subject=content.goal.subject,
             names=stored_names(job.names | content.own_names(got)),
             was_named=_was_named(upstream_state),
+            is_public=old is not None and old.version == got.version and old.is_public,
         )
 
 

@@ -22,6 +22,7 @@ from app.peer_rpc.cluster_bandwidth import SharedSchedule, schedule_route
 from app.peer_rpc.nodes import OtherNodes
 from app.peer_rpc.replaced_files import replaced_route, tell_replaced
 from app.peer_rpc.request_collapsing import CollapsingRoutes, PeerCollapser
+from app.peer_rpc.tag_answers import TagClient, tag_route
 from app.resolver.blobs import Sources
 from app.resolver.build import Core
 from app.server.messages import App
@@ -103,6 +104,7 @@ class Cluster:
             self._collapser,
             partial(tell_replaced, gossip, self.others, tasks),
             partial(find_trace, peers),
+            TagClient(peers, self.others, rng),
         )
 
     def listener(
@@ -149,6 +151,7 @@ class Cluster:
             more=[
                 *collapsing.routes,
                 replaced_route(core.reader.replaced),
+                tag_route(core.manifests.answers),
                 *access_routes(access_control.facts),
                 schedule_route(self._schedule),
                 *more,

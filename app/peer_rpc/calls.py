@@ -89,6 +89,7 @@ IMAGE_BLOBS = Call("POST", "/image-blobs", documents.ImageDigest, documents.Blob
 DOWNLOADS = Call("POST", "/downloads", documents.BlobIds, documents.BlobDownloads)
 GOALS = Call("POST", "/goals", documents.GoalQuestion, documents.GoalReports)
 FACTS = Call("POST", "/facts", documents.FactsMessage, documents.FactsMessage, size_max=LARGE_SIZE_MAX)
+TAG = Call("POST", "/tag", documents.TagAnswer, documents.TagAnswer)
 PAGE = Call("POST", "/page", documents.KeptScope, documents.PageFound)
 PULLING = Call("POST", "/pulling", documents.PulledImage, Document)
 PULLED = Call("POST", "/pulled", documents.PulledImage, Document)

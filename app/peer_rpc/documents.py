@@ -17,6 +17,7 @@ from app.content.byte_range import chunk_count
 from app.content.digest import Digest
 from app.content.json_text import Count, DigestText, Printable, json_fields, parsed, validated
 from app.content.location import BlobInRegistry, ManifestInRegistry
+from app.content.names import Resolution
 from app.content.reference import ALL_FILES, FileSelection
 from app.content.requester import Requester
 from app.observability.formats import BlobDownload, Totals, bytes_per_bit
@@ -405,11 +406,19 @@ class FactsMessage(Document):
 
     def facts_at(self, now: int) -> list[Fact]:
         """Return the facts with dates on the receiver's clock, which shows `now`."""
-        return [
-            without_future(one, now)
-            for one in on_own_clock(self.facts, self.sent_at - now)
-            if one.principal != THIS_NODE
-        ]
+        facts = without_future(on_own_clock(self.facts, self.sent_at - now), now)
+        return [one for one in facts if one.principal != THIS_NODE]
+
+
+@dataclass(frozen=True, slots=True)
+class TagAnswer(Document):
+    """The newest answer that a node knows for the tag with this `Name.identity`. It is both request and response.
+
+    The response has no `answer` if that node does not know the tag.
+    """
+
+    name: Annotated[str, Field(pattern=r"^[0-9a-f]{64}$")]
+    answer: Resolution | None = None
 
 
 @dataclass(frozen=True, slots=True)

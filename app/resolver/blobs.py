@@ -43,6 +43,7 @@ from app.resolver.file_keys import FileKeys
 from app.resolver.file_versions import FileVersions
 from app.resolver.fingerprints import Fingerprints
 from app.resolver.resolver import Resolver
+from app.resolver.tag_answers import NoTagPeers, TagPeers
 
 log = logging.getLogger(__name__)
 
@@ -61,6 +62,7 @@ class Sources:
     collapser: RequestCollapser = field(default_factory=NoCollapser)
     announce_replaced: Callable[[Name, ContentKey], Awaitable[None]] | None = None
     find_trace: Callable[[Content], Awaitable[PeerTrace | None]] | None = None
+    tag_peers: TagPeers = field(default_factory=NoTagPeers)
 
 
 class Readable(Protocol):

@@ -29,6 +29,7 @@ from app.resolver.file_checks import FileChecks
 from app.resolver.manifests import Manifests
 from app.resolver.offline import OfflineResolver
 from app.resolver.resolver import Resolver
+from app.resolver.tag_answers import NoTagPeers, TagAnswers
 from app.settings import Settings
 
 
@@ -97,6 +98,7 @@ class Core:
             self.reader,
             self.resolver,
             sources,
+            TagAnswers(self.resolver, sources.tag_peers, names, tasks),
             pull_through=settings.pull_through,
             tag_seconds=settings.tag_ttl or 0.0,
             shares_imports=settings.air_gapped,
@@ -119,6 +121,7 @@ class Core:
         core = copy.copy(self)
         core.sources = replace(self.sources, metadata_sources=(), collapser=NoCollapser())
         core.resolver = OfflineResolver(names)
-        core.manifests = Manifests(self.reader, core.resolver, core.sources, pull_through=True)
+        answers = TagAnswers(core.resolver, NoTagPeers())
+        core.manifests = Manifests(self.reader, core.resolver, core.sources, answers, pull_through=True)
         core.blob_finder = self._new_blob_finder(core.resolver, core.sources, core.manifests.blob_sizes)
         return core

@@ -4,14 +4,13 @@ Manifests are small, and a pull depends on them. So they are fetched as a whole,
 byte is sent. After that they are stored under their digest like other content: cached, advertised, and fetched from
 peers chunk by chunk.
 
-A tag resolution is accepted only after its manifest was fetched. After a HEAD request for a tag, containerd pulls the
+A client gets a tag's digest only after its manifest was fetched. After a HEAD request for a tag, containerd pulls the
 returned digest, from this node or from the registry. If no source had the manifest for that digest, the pull would
 fail, although it would work without peerd.
 """
 
-import asyncio
 import logging
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, replace
 from functools import partial
 from typing import Protocol
@@ -22,25 +21,20 @@ from app.cache.entry import Entry
 from app.concurrency.single_flight import SingleFlight
 from app.content.digest import Digest
 from app.content.freshness import Reuse
-from app.content.image_walk import ImageWalk
-from app.content.key import ContentKey
 from app.content.location import Login, ManifestInRegistry
 from app.content.manifest_document import (
     DOCUMENT_SIZE_MAX,
     MANIFEST_TYPES,
     NotAnImage,
-    Platform,
     children,
     is_document_type,
     manifest_type,
 )
-from app.content.names import Name, Resolution
-from app.content.reference import ImageReference
+from app.content.names import DELETED_TAG, Name, Resolution
 from app.content.requester import Requester
-from app.content.source import ManifestStat, MetadataSource, RequestCollapser, SourceKind
+from app.content.source import ManifestStat, RequestCollapser, SourceKind
 from app.download.reader import Reader
 from app.errors import (
-    BadRequest,
     ContentUnknown,
     DigestMismatch,
     LoginWanted,
@@ -51,6 +45,7 @@ from app.errors import (
 from app.resolver.blobs import Sources, at_no_node
 from app.resolver.documents import Documents, bytes_of
 from app.resolver.resolver import Resolver, Usable
+from app.resolver.tag_answers import TagAnswers
 
 log = logging.getLogger(__name__)
 
@@ -95,7 +90,8 @@ class Manifests:
     """Finds, verifies and stores manifests and image indexes.
 
     A tag's resolution is reused for `tag_seconds`. `shares_imports` says that a tag may resolve to an image that was
-    imported into some node's containerd. `app.access` sets `origins`.
+    imported into some node's containerd. `app.access` sets `origins`, and `download`, which chooses the identity for
+    the download of a manifest.
     """
 
     def __init__(
@@ -103,12 +99,15 @@ class Manifests:
         reader: Reader,
         resolver: Resolver,
         sources: Sources,
+        answers: TagAnswers,
         *,
         pull_through: bool,
         tag_seconds: float = 0.0,
         shares_imports: bool = False,
     ) -> None:
         self.origins: Origins = _AnyOrigin()
+        self.download: Callable[[ManifestInRegistry], Awaitable[tuple[bytes, str]]] = sources.upstream.manifest
+        self.answers = answers
         self._tag_seconds = tag_seconds
         self._shares_imports = shares_imports
         self._sources = sources
@@ -121,32 +120,22 @@ class Manifests:
         self.pull_through = pull_through
         self._asking: SingleFlight[tuple[object, ...], FoundManifest] = SingleFlight()
 
-    async def resolve(
-        self,
-        location: ManifestInRegistry,
-        *,
-        as_node: bool = False,
-        shows_deletion: bool = False,
-    ) -> Resolution:
-        """Return the current resolution of a tag. Raises the same errors as `find`.
-
-        `as_node` lets the request use the node credential. `shows_deletion` says that no client could get more, so that
-        a 404 means that the tag is gone.
-        """
+    async def resolve(self, location: ManifestInRegistry) -> Resolution:
+        """Return the current resolution of a tag, and have its manifest. Raises the same errors as `find`."""
         if not self.pull_through:
             raise ContentUnknown(
                 "only upstream can resolve a tag, and this node does not fetch from registries (--no-pull-through)"
             )
         name = _name(location)
-        credential = location.requester.cache_key(location.authorization, as_node)
-        is_shared = location.requester is Requester.NODE and location.authorization is None and not as_node
+        credential = location.requester.cache_key(location.authorization, location.as_node)
+        is_shared = location.requester is Requester.NODE and location.authorization is None and not location.as_node
 
         async def ask_upstream() -> Resolution:
-            stat = await self._sources.upstream.manifest_stat(location, client_only=not as_node)
-            found = await self.find(by_digest(location, stat.digest), reported=stat)
-            return Resolution(len(found.data), digest=found.digest, media_type=found.media_type)
+            stat = await self._sources.upstream.manifest_stat(location)
+            if stat.data is not None:
+                self._save(location, stat.digest, stat.data, stat.media_type)
+            return Resolution(stat.size, digest=stat.digest, media_type=stat.media_type)
 
-        before = self._resolver.remembered(name)
         resolve = partial(
             self._resolver.resolve,
             name,
@@ -154,7 +143,7 @@ class Manifests:
             ask_upstream,
             credential=None if is_shared else credential,
             reuse=Reuse(self._tag_seconds),
-            shows_deletion=shows_deletion and location.requester is Requester.NODE,
+            shows_deletion=False,
         )
         try:
             # A request that is in progress may have begun before the tag has moved.
@@ -163,100 +152,69 @@ class Manifests:
             if location.login.stops_at_challenge:
                 raise
             current = await resolve(asks_alone=True)  # The shared request was that of a client that can log in.
-        if before is not None and not before.agrees_with(current) and await self._is_whole(location, before, ()):
-            # Remember the complete former version, because the client may never pull the new version.
-            await self._resolver.store(Name.of_former(name), before)
-        return current
+        if current.digest is None:
+            raise ContentUnknown(f"{location} was resolved without a digest")
+        # The tag has this answer even if the manifest cannot be downloaded, as during a rate limit.
+        self.answers.announce(name, self._resolver.remembered(name) or current)
+        found = await self.find(by_digest(location, current.digest))
+        return replace(current, size=len(found.data), media_type=found.media_type)
+
+    async def note_deleted(self, location: ManifestInRegistry, at: float) -> None:
+        """Record that the registry no longer had a tag at this time, in seconds since the epoch."""
+        await self.answers.take(_name(location), replace(DELETED_TAG, seen_at=at))
 
     async def last_known(self, location: ManifestInRegistry, is_here: Usable) -> Resolution | None:
-        """Return the last known resolution of a tag, without asking upstream.
+        """Return what a tag resolves to without upstream: the newest answer that any node has heard.
 
-        A resolution counts only if some node has its manifest. Returns None if there is no such resolution, or if
-        `--no-pull-through` is set. `is_here` returns whether a version's image is complete and the client may read it.
-        Only such a version is preferred to an older version on the keep list.
+        The result is None if that answer is a deletion, if no node has its manifest, or with `--no-pull-through`.
+
+        A kept tag resolves to the kept version instead, unless the answer is a newer image that is complete, which
+        `is_here` tells. An entry `tag@digest` does not follow its tag, so for such an entry
+        it is enough that some node's containerd has the image.
         """
         if not self.pull_through:
             return None
-        usable = partial(self._is_usable, location)
-        name = _name(location)
-        given = await self._resolver.last_known(name, usable, is_here=is_here)
-        in_containerd = self._in_containerd(name, was_named=bool(given or await self._resolver.known(name)))
-        found = [given, *[await self._resolver.last_known(one, usable, is_here=is_here) for one in in_containerd]]
-        return max(filter(None, found), key=lambda one: one.seen_at, default=None)
+        name, usable = _name(location), partial(self._is_usable, location)
+        answer = await self.answers.newest(name)
+        kept = await self._resolver.known(Name.of_kept(name), thorough=True)
+        in_containerd = self._in_containerd(name, was_named=bool(answer or kept))
+        heard = [answer, *[await self._resolver.last_known(one, usable, thorough=True) for one in in_containerd]]
+        newest = max(filter(None, heard), key=lambda one: one.seen_at, default=None)
+        pinned = [] if kept else await self._resolver.known(Name.of_kept(Name.of_deleted(name)), thorough=True)
+        candidates = kept or pinned
+        if newest is not None:
+            pulled = await self._resolver.known(Name.of_pulled(name), thorough=True) if pinned else []
+            is_newer = not kept or newest.seen_at > kept[0].seen_at
+            if not candidates or any(map(newest.agrees_with, pulled)) or (is_newer and await is_here(newest)):
+                candidates = [newest, *candidates]
+        for one in candidates:
+            if await usable(one):
+                return one
+        return None
 
     def _in_containerd(self, tag: Name, *, was_named: bool) -> list[Name]:
         """Return the names under which containerd's images count for a tag.
 
-        Anyone with access to a node can set such a name, so none counts once the registry has resolved the tag. But in
+        Anyone with access to a node can set such a name, so none counts once the registry has given an answer. But in
         an air gap, imports take the registry's place.
         """
         if self._shares_imports:
             return [Name.of_pulled(tag), Name.of_imported(tag)]
         return [] if was_named else [Name.of_pulled(tag)]
 
+    async def note_sample(self, scope: Name, image: FoundManifest) -> None:
+        """Remember the image that was last pulled from a repository, so that access to it can be checked again."""
+        sample = Resolution(None, image.digest)
+        if self._resolver.remembered(Name.of_sample(scope)) != sample:
+            await self._resolver.note(Name.of_sample(scope), sample)
+
+    async def sample(self, scope: Name) -> Digest | None:
+        """Return the digest of an image that some node has recently pulled from a repository, or None."""
+        return next((one.digest for one in await self._resolver.known(Name.of_sample(scope))), None)
+
     async def is_imported(self, location: ManifestInRegistry) -> bool:
         """Return whether some node has imported an image with this tag, which is not shared."""
         return not self._shares_imports and bool(await self._resolver.known(Name.of_imported(_name(location))))
-
-    async def last_whole(self, location: ManifestInRegistry, is_here: Usable, is_wanted: Usable) -> Resolution | None:
-        """Return the version of a tag to serve in an outage, preferring one whose image is complete.
-
-        An image is complete if `is_here` returns True for it, or if the nodes have all its manifests and blobs. The
-        result is the first of these that exists:
-
-        1. The newest known version whose image is complete, preferably one for which `is_wanted` returns True.
-        2. A version that the keep list pins as `tag@digest`, preferably a complete one. It comes second because it may
-           be old.
-        3. The result of `last_known`, which may be None.
-        """
-        name = _name(location)
-        seen = []
-        if (last := await self.last_known(location, is_here)) is not None:
-            given = await self._resolver.known(name, Name.of_former(name), thorough=True)
-            if given:  # A tag that is back has not been deleted. The 404 may have been a denial.
-                given += await self._resolver.known(Name.of_deleted(name), thorough=True)
-            in_containerd = self._in_containerd(name, was_named=bool(given))
-            seen = _newest_first([last, *given, *await self._resolver.known(*in_containerd, thorough=True)])
-        pinned = await self._resolver.known(Name.of_kept(Name.of_deleted(name)), thorough=True)
-        versions: dict[Digest | None, Resolution] = {}
-        for one in (*seen, *pinned):
-            versions.setdefault(one.digest, one)
-        unwanted = []
-        for one in versions.values() if len(versions) > 1 else ():
-            if await is_here(one):
-                return one
-            if await self._is_whole(location, one, self._sources.metadata_sources):
-                if await is_wanted(one):
-                    return one
-                unwanted.append(one)
-        return next(iter((*unwanted, *pinned)), last)
-
-    async def _is_whole(self, tag: ManifestInRegistry, version: Resolution, others: Sequence[MetadataSource]) -> bool:
-        """Return whether this node's cache and `others` together have the whole image for this node's platform."""
-        walk = ImageWalk(
-            ImageReference(tag.registry, tag.repository, None, version.digest), Platform.here(), only_best=True
-        )
-        try:
-            for location, _ in walk:
-                digest = Digest.parse(str(location.reference))
-                entry = await (
-                    self._documents.cached_or_fetched(digest, tag.registry)
-                    if others and await self.origins.vouches(tag, digest)
-                    else self._documents.cached(digest)
-                )
-                if entry is None or (found := self._read(location, digest, entry)) is None:
-                    return False
-                walk.read(found.data, found.media_type)
-        except NotAnImage, BadRequest:
-            return False
-        needed = (digest for digest, blob in walk.blobs.items() if not blob.urls)
-        return all(await asyncio.gather(*(self._has_blob(digest, tag.registry, others) for digest in needed)))
-
-    async def _has_blob(self, digest: Digest, registry: str, others: Sequence[MetadataSource]) -> bool:
-        keys = [ContentKey.of_digest(digest), ContentKey.of_unverified(digest, registry)]
-        if any(entry is not None and entry.whole for entry in map(self._documents.cache.get, keys)):
-            return True
-        return any([await one.has_whole(keys) for one in others])
 
     async def last_seen(self, location: ManifestInRegistry) -> Resolution | None:
         """Return a resolution of the tag, even if upstream has deleted the tag; None if no node has a manifest for it.
@@ -363,7 +321,7 @@ class Manifests:
 
     async def _from_upstream(self, location: ManifestInRegistry, digest: Digest) -> FoundManifest:
         try:
-            return self._save(location, digest, *await self._sources.upstream.manifest(location))
+            return self._save(location, digest, *await self.download(location))
         except PeerdError as error:
             is_busy = isinstance(error, UpstreamUnavailable) and error.retry_after_seconds is not None
             # The tag must not become a way around a block, such as Harbor's for a vulnerable private image.
@@ -371,9 +329,7 @@ class Manifests:
             if location.tag is None or is_busy or is_blocked:
                 raise
             log.info("%s; requesting its tag %s instead", error, location.tag)
-        return self._save(
-            location, digest, *await self._sources.upstream.manifest(replace(location, reference=location.tag))
-        )
+        return self._save(location, digest, *await self.download(replace(location, reference=location.tag)))
 
     def _save(self, location: ManifestInRegistry, digest: Digest, data: bytes, media_type: str) -> FoundManifest:
         """Store a manifest that was received whole. Raises DigestMismatch, NotAnImage."""
@@ -384,10 +340,6 @@ class Manifests:
         entry = self._documents.save(digest, data, media_type, location.registry)
         self.origins.note_sent(location, digest)
         return self._found(location, digest, data, media_type, entry)
-
-
-def _newest_first(versions: Sequence[Resolution]) -> list[Resolution]:
-    return sorted(versions, key=lambda one: one.seen_at, reverse=True)
 
 
 def _name(location: ManifestInRegistry) -> Name:

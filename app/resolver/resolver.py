@@ -225,11 +225,13 @@ class Resolver:
     async def store(self, name: Name, found: Resolution) -> None:
         """Store and advertise a resolution from upstream.
 
-        Nothing is written if the same resolution is stored, and its date would advance by `ttl_seconds` at most.
+        Nothing is written if the same version of a file is stored, and its date would advance by `ttl_seconds` at most.
+        A tag always needs its date, because it may have moved and moved back meanwhile.
         """
         known = self._table.get(name)
         is_same = known is not None and known == found and known.headers == found.lasting.headers
-        if known is None or not is_same or found.seen_at - known.seen_at > self.ttl_seconds:
+        seconds = self.ttl_seconds if found.validator is not None else 0.0
+        if known is None or not is_same or abs(found.seen_at - known.seen_at) > seconds:
             await self._save(name, found)
 
     async def known(self, *names: Name, thorough: bool = False) -> list[Resolution]:
@@ -323,9 +325,8 @@ class Resolver:
 
     async def _note_deletion(self, name: Name) -> None:
         if (known := self._table.get(name)) is not None:
-            # A file's record has the time of its deletion, which also invalidates the earlier versions of clients with
-            # a login.
-            await self._save(Name.of_deleted(name), known if known.digest else replace(known, seen_at=self.clock()))
+            # The record's time also invalidates the earlier versions of clients with a login.
+            await self._save(Name.of_deleted(name), replace(known, seen_at=self.clock()))
         await self.forget(name)
 
     async def _save(self, name: Name, found: Resolution) -> None:

@@ -6,7 +6,8 @@ redirects, and requests to peers. These requests are made in several packages, s
 """
 
 import math
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass
 from enum import Enum, auto
@@ -24,16 +25,27 @@ class Probed(Enum):
 
 @dataclass(slots=True)
 class LookupProgress:
-    """When the access checks of one pull last made progress, by `clock`. Minus infinity means never.
+    """When the access checks of one client last made progress, by `clock`. Minus infinity means never.
 
     Attributes:
         responded_at: when upstream last sent a response other than a temporary failure.
         peer_waited_at: when a peer last reported that it is still asking upstream on behalf of this node.
+        waiting: how many of the client's requests are within `wait`.
     """
 
     clock: Callable[[], float]
     responded_at: float = -math.inf
     peer_waited_at: float = -math.inf
+    waiting: int = 0
+
+    @contextmanager
+    def wait(self) -> Iterator[None]:
+        """Count this block as progress, because it waits on purpose and has its own time limit."""
+        self.waiting += 1
+        try:
+            yield
+        finally:
+            self.waiting -= 1
 
 
 _CURRENT: ContextVar[LookupProgress | None] = ContextVar("progress", default=None)

@@ -68,7 +68,7 @@ class UpstreamResponse:
         status: the status of the final response, not of an interim (1xx) response.
         headers: the response's headers, whose names are case-insensitive.
         body: None if the caller did not ask for the body, or if the body is longer than the caller's limit.
-        lacked_login: whether the node's credential provider had no current password for the request.
+        lacked_login: whether the request lacked a login that containerd may have, so that a 404 proves nothing.
         is_from_memory: whether it repeats an earlier challenge. It then says nothing about upstream's health.
     """
 

@@ -16,7 +16,7 @@ from cachetools import LRUCache, TTLCache
 
 from app.content.file_headers import Fields
 from app.content.keyed_hash import KeyedHash
-from app.content.location import FileAtUrl, Location, ManifestInRegistry, Requested
+from app.content.location import FileAtUrl, Location
 from app.errors import UpstreamUnavailable
 from app.upstream.config import normal_registry, normal_repository
 from app.upstream.messages import Hop, Send, UpstreamResponse
@@ -88,7 +88,7 @@ def headers_of(location: FileAtUrl) -> Fields:
     return *version, *((name.title(), value) for name, value in location.headers)
 
 
-def request_hash(location: Requested) -> bytes:
+def request_hash(location: Location) -> bytes:
     """Return a keyed hash of a location and its credentials, for use as a cache key.
 
     A URL is hashed together with its query, because a signature in the query is a credential too.
@@ -96,8 +96,8 @@ def request_hash(location: Requested) -> bytes:
     if isinstance(location, FileAtUrl):
         fields = ["file", location.url, *map(": ".join, location.headers)]
     else:
-        what = f"manifest {location.reference}" if isinstance(location, ManifestInRegistry) else str(location.digest)
-        fields = [what, normal_registry(location.registry), normal_repository(location.registry, location.repository)]
+        repository = normal_repository(location.registry, location.repository)
+        fields = [str(location.digest), normal_registry(location.registry), repository, str(location.as_node)]
     return _HASH.of(location.requester.cache_key(*fields, location.authorization))
 
 

@@ -1,13 +1,13 @@
 """Requests blobs, manifests and lists from OCI registries (distribution-spec, "Pull" and "Content Discovery").
 
-This module also decides which hosts are asked for a registry, and whether a request is sent with the client's
-credential or with the node credential.
+This module also decides which hosts are asked for a registry. A request is sent with the one identity that its location
+has: the client's credential, the node credential (`as_node`), or none. `app.access` chooses that identity.
 """
 
 import contextlib
 import logging
 import re
-from collections.abc import Awaitable, Callable, Collection, Container, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Container, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
 from urllib.parse import urlencode, urlsplit
@@ -18,7 +18,7 @@ from app import docker_hub
 from app.concurrency.reloading import Reloading
 from app.content.digest import Digest
 from app.content.json_text import parsed
-from app.content.location import BlobInRegistry, ListInRegistry, Login, ManifestInRegistry
+from app.content.location import BlobInRegistry, InRegistry, ListInRegistry, Login, ManifestInRegistry
 from app.content.manifest_document import (
     ACCEPT,
     DOCUMENT_SIZE_MAX,
@@ -32,8 +32,8 @@ from app.content.pull_token import PullToken
 from app.content.requester import Requester
 from app.content.source import ManifestStat
 from app.errors import (
-    AnonymousDeniedToo,
     ContentUnknown,
+    LoginDenied,
     LoginWanted,
     NodeNotLoggedIn,
     PeerdError,
@@ -49,10 +49,11 @@ from app.errors import (
 from app.settings.registry_hosts import RegistryHost, RegistryHosts
 from app.upstream.api_root import ApiLikelihood, ApiRoots, api_roots
 from app.upstream.auth.challenge import challenges
+from app.upstream.auth.credentials import Credential
 from app.upstream.auth.providers import Provided, Providers
-from app.upstream.auth.token import LogIns, LoginScope, LoginState, Tokens, is_own_secret, token_server
+from app.upstream.auth.token import LogIns, LoginScope, Tokens, is_own_secret, token_server
 from app.upstream.config import RegistryNames, is_host_of, normal_registry, normal_repository
-from app.upstream.firewalls import is_blocked
+from app.upstream.firewalls import is_blocked, is_unrouted
 from app.upstream.messages import Hop, Send, UpstreamResponse, blocked_text, failure, failure_text, sending
 from app.upstream.policy.guard import Guard
 from app.upstream.policy.url import RegistryAt, UpstreamUrl
@@ -75,7 +76,8 @@ _DEAD_MAX = 256
 # before it falls back to the next host, which may have another image under the same tag.
 _LIMITED_TRIES = 5
 
-_InRegistry = BlobInRegistry | ManifestInRegistry | ListInRegistry
+_DENIED, _REJECTED, _NO_RESPONSE, _NOT_FOUND = range(4)
+
 _Outcome = tuple[Hop, UpstreamResponse] | UpstreamDenied | UpstreamUnavailable
 
 OnResult = Callable[[str, int | UpstreamDenied | UpstreamUnavailable], None]
@@ -139,7 +141,7 @@ class Registries:
             url = UpstreamUrl.parse(f"https://{normal_registry(registry)}", requester)
             self._guard.check_requester(url.origin, requester)
 
-    async def node_secret(self, location: _InRegistry) -> str | None:
+    async def node_secret(self, location: InRegistry) -> str | None:
         """Return a secret text that identifies the node credentials for `location`.
 
         Returns None for a pod's request, and if the node has neither `--registry-auth` nor a matching credential
@@ -153,7 +155,7 @@ class Registries:
             secrets = [*sorted(providers), *filter(is_own_secret, secrets)]
         return " ".join(secrets) or None
 
-    async def can_log_in(self, location: _InRegistry) -> bool:
+    async def can_log_in(self, location: InRegistry) -> bool:
         """Return whether this node has a credential for `location` that it can use now.
 
         A credential provider without a current password is not enough. Raises the errors of `urls`.
@@ -164,7 +166,7 @@ class Registries:
         provided = (self._providers.cached(_image_names(location, url)) for url in urls)
         return any(one.credentials and one.are_current for one in provided)
 
-    async def awaits_provider(self, location: _InRegistry) -> bool:
+    async def awaits_provider(self, location: InRegistry) -> bool:
         """Return whether a credential provider matches `location`, but has not supplied a current password.
 
         Raises the errors of `urls`.
@@ -172,7 +174,7 @@ class Registries:
         provided = [self._providers.cached(_image_names(location, url)) for url in await self.urls(location)]
         return not all(one.are_current for one in provided)
 
-    async def note_login_needed(self, location: _InRegistry) -> None:
+    async def note_login_needed(self, location: InRegistry) -> None:
         """Record that an image needs a credential provider's password, so that a failure of the provider is reported.
 
         Call this method only if the need is known without a denial by the registry, because denials are recorded
@@ -181,7 +183,7 @@ class Registries:
         for url in await self.urls(location):
             self._providers.note_needed(_image_names(location, url))
 
-    async def _static_secrets(self, location: _InRegistry, urls: Sequence[UpstreamUrl]) -> list[str]:
+    async def _static_secrets(self, location: InRegistry, urls: Sequence[UpstreamUrl]) -> list[str]:
         """Return the node's secrets for `urls` from `--registry-auth` and from the headers in `hosts.toml`."""
         repository = normal_repository(location.registry, location.repository)
         secrets = []
@@ -190,18 +192,26 @@ class Registries:
             secrets += [value for _, value in url.headers]
         return list(filter(None, secrets))
 
-    async def login_state(self, location: _InRegistry, *, client_only: bool) -> LoginState:
-        """Return the state of the logins that a request for `location` would use. Raises the errors of `urls`."""
-        client_only = client_only or location.requester is Requester.POD
-        scopes = [self._scope(location, url, client_only=client_only)[0] for url in await self.urls(location)]
-        states = list(map(self._tokens.state, scopes))
-        return LoginState(
-            age_seconds=max((one.age_seconds for one in states), default=0.0),
-            has_failed=any(one.has_failed for one in states),
-            sends_credential=any(one.sends_credential for one in states),
-        )
+    async def login_age_seconds(self, location: InRegistry) -> float:
+        """Return the age of the remembered login that a request would use, or 0. Raises the errors of `urls`."""
+        scopes = (self._scope(location, url)[0] for url in await self.urls(location))
+        return max(map(self._tokens.age_seconds, scopes), default=0.0)
 
-    async def renew_login(self, location: _InRegistry) -> None:
+    async def rejects_password(self, location: BlobInRegistry | ManifestInRegistry) -> bool:
+        """Log in for no repository, as `docker login` does, and return whether the registry responds with 401.
+
+        Then it rejects the location's password itself, and not only its access to one repository.
+        """
+        for url in (await self.urls(location))[-1:]:
+            scope, _ = self._scope(replace(location, login=Login(is_new=True)), url.api_root or url)
+            try:
+                await self._ask_as(replace(scope, repository=""), sending(self._client.peek, {}), self._retries.once())
+            except PeerdError as error:
+                cause = error.__cause__ or error  # The status of a token server is that of the cause.
+                return isinstance(error, LoginDenied) and isinstance(cause, UpstreamDenied) and cause.status == 401
+        return False
+
+    async def renew_login(self, location: InRegistry) -> None:
         """Run the credential providers for `location` if their passwords are missing or expired, and wait for them.
 
         Requests to a registry never wait for a provider themselves. Raises the errors of `urls`.
@@ -210,7 +220,7 @@ class Registries:
             for url in await self.urls(location):
                 await self._providers.renew(_image_names(location, url))
 
-    async def urls(self, location: _InRegistry) -> list[UpstreamUrl]:
+    async def urls(self, location: InRegistry) -> list[UpstreamUrl]:
         """Return the URL of `location` at each allowed host, in the order in which the hosts are asked.
 
         Raises the errors of `_hosts`.
@@ -222,13 +232,12 @@ class Registries:
                 urls.append(self._url(host, self._api_roots.known(roots) or roots[0], location))
         return urls
 
-    async def manifest_stat(self, location: ManifestInRegistry, *, client_only: bool = False) -> ManifestStat:
+    async def manifest_stat(self, location: ManifestInRegistry) -> ManifestStat:
         """Return the digest, media type and size of the current manifest at `location`.
 
-        This method sends HEAD, and then GET if the response to HEAD does not describe a manifest. With `client_only`,
-        the node credential is not used.
+        This method sends HEAD, and then GET if the response to HEAD does not describe a manifest.
         """
-        response = await self._ask_for_document("HEAD", location, client_only=client_only)
+        response = await self._ask_for_document("HEAD", location)
         # A registry without HEAD responds with 405 or 400. The proxies of Harbor and Nexus respond with 404 until the
         # first GET.
         if response.status == 200 and (stat := _stat_of_headers(response.headers)) is not None:
@@ -237,17 +246,17 @@ class Registries:
         if response.status >= 500 and response.status != 501:
             raise failure(response, str(location))
         location = replace(location, login=replace(location.login, is_new=False))
-        body, media_type = await self.manifest(location, client_only=client_only)
+        body, media_type = await self.manifest(location)
         algorithm = location.reference.algorithm if isinstance(location.reference, Digest) else "sha256"
         return ManifestStat(Digest.of(body, algorithm), media_type, len(body), body)
 
-    async def manifest(self, location: ManifestInRegistry, *, client_only: bool = False) -> tuple[bytes, str]:
+    async def manifest(self, location: ManifestInRegistry) -> tuple[bytes, str]:
         """Return the bytes of a manifest and its media type. The caller must check the bytes against the digest.
 
-        With `client_only`, the node credential is not used. Raises SourceLied if a response with status 200 contains no
-        manifest, or contradicts its own `Docker-Content-Digest`.
+        Raises SourceLied if a response with status 200 contains no manifest, or contradicts its own
+        `Docker-Content-Digest`.
         """
-        response = await self._ask_for_document("GET", location, client_only=client_only)
+        response = await self._ask_for_document("GET", location)
         if 400 <= response.status < 500 and response.status not in (404, 408, 410):
             # Harbor responds with 412 for images with vulnerabilities, and other registries with 400 for an invalid
             # credential. These responses are denials, not outages.
@@ -265,12 +274,9 @@ class Registries:
             )
         return body, media_type
 
-    async def list_page(self, location: ListInRegistry, *, client_only: bool) -> ListPage:
-        """Return one page of tags or referrers. Raises ContentUnknown if the registry has no such list.
-
-        With `client_only`, the node credential is not used.
-        """
-        response = await self._ask_for_document("GET", location, client_only=client_only)
+    async def list_page(self, location: ListInRegistry) -> ListPage:
+        """Return one page of tags or referrers. Raises ContentUnknown if the registry has no such list."""
+        response = await self._ask_for_document("GET", location)
         body = _document(response, location)
         if not _has_field(body, "tags" if location.subject is None else "manifests"):
             # Many servers send a web page for any path that they do not know.
@@ -278,24 +284,18 @@ class Registries:
         following = _NEXT_QUERY.search(response.headers.get("Link", ""))
         return ListPage(body, following[1] if following else None, response.headers.get("OCI-Filters-Applied"))
 
-    async def _ask_for_document(
-        self, method: str, location: ManifestInRegistry | ListInRegistry, *, client_only: bool
-    ) -> UpstreamResponse:
+    async def _ask_for_document(self, method: str, location: ManifestInRegistry | ListInRegistry) -> UpstreamResponse:
         headers = _ACCEPT_LISTS if isinstance(location, ListInRegistry) else _ACCEPT_MANIFESTS
         send = sending(partial(self._client.send, method, body_bytes_max=DOCUMENT_SIZE_MAX), headers)
-        _, response = await self.ask(
-            location, send, self._retries.begin(), client_only=client_only, is_head=method == "HEAD"
-        )
+        _, response = await self.ask(location, send, self._retries.begin(), is_head=method == "HEAD")
         return response
 
     async def ask(
-        self, location: _InRegistry, send: Send, budget: RetryBudget, *, client_only: bool, is_head: bool = False
+        self, location: InRegistry, send: Send, budget: RetryBudget, *, is_head: bool = False
     ) -> tuple[Hop, UpstreamResponse]:
         """Send a request to the registry's hosts in order, as containerd does. Return the last hop and its response.
 
-        With `client_only`, the node credential is not used, so the response shows what the client itself may access.
-        That always applies to a pod's request. With `is_head`, a 405 is returned without asking further hosts, so that
-        the caller can repeat its HEAD as a GET.
+        With `is_head`, a 405 is returned without asking further hosts, so that the caller can repeat its HEAD as a GET.
 
         If the registry's `hosts.toml` is unreadable or has problems, a Bearer challenge is removed from the raised
         denial. Otherwise containerd on another node might send its pull secret to the token server with TLS settings
@@ -303,8 +303,7 @@ class Registries:
 
         Raises UpstreamDenied after a 401 or 403, and the errors of `redirects.ask` and `_hosts`.
         """
-        client_only = client_only or location.requester is Requester.POD
-        outcome = await self._search(location, send, budget, client_only=client_only, is_head=is_head)
+        outcome = await self._search(location, send, budget, is_head=is_head)
         if isinstance(outcome, LoginWanted):
             raise outcome
         if location.requester is Requester.NODE and self.is_trusted(location.registry):
@@ -319,9 +318,7 @@ class Registries:
                     denial.challenge = None
             raise
 
-    async def _search(
-        self, location: _InRegistry, send: Send, budget: RetryBudget, *, client_only: bool, is_head: bool
-    ) -> _Outcome:
+    async def _search(self, location: InRegistry, send: Send, budget: RetryBudget, *, is_head: bool) -> _Outcome:
         """Ask the hosts in order until one succeeds, and return its outcome. If all fail, return the failure to report.
 
         The search also ends at a host that rejects this node but might serve containerd, for example because the host
@@ -332,14 +329,12 @@ class Registries:
 
         async def is_final(host: RegistryHost, budget: RetryBudget) -> bool:
             """Ask a mirror, record its outcome, and return whether the search ends there."""
-            asking = self._ask_mirror(host, location, send, budget, client_only=client_only)
-            outcome = outcomes[host] = await _outcome(asking)
-            # The headers in `hosts.toml` may be the node's credentials for this mirror. If they were not sent, the
-            # mirror's response does not show whether containerd would get the image there.
-            is_anonymous = client_only and location.authorization is None
-            lacks_headers = bool(host.headers) and (is_anonymous or not self._tokens.has_credentials)
-            is_unclear = lacks_headers and not isinstance(outcome, UpstreamUnavailable)
-            return is_unclear or not _has_failed(outcome, (405,) if is_head else (), host)
+            asking = self._ask_mirror(host, location, send, budget)
+            outcomes[host] = outcome = await _outcome(asking)
+            if self._lacks_headers(host, location) and not isinstance(outcome, UpstreamUnavailable):
+                outcomes[host] = _without_login(outcome)
+                return True
+            return not _has_failed(outcome, (405,) if is_head else (), host)
 
         outcomes: dict[RegistryHost, _Outcome] = {}
         postponed = []  # Mirrors that are down or busy. They are waited for only if no other host helps.
@@ -350,17 +345,27 @@ class Registries:
                 return outcomes[host]
             elif isinstance(error := outcomes[host], UpstreamUnavailable) and error.retry_after_seconds is not None:
                 postponed.append(host)
-        outcomes[last] = await _outcome(self._ask_host(last, location, send, budget, client_only=client_only))
-        if not _has_failed(outcomes[last], (400, 405, 416), last):
+        outcomes[last] = await _outcome(self._ask_registry(last, location, send, budget))
+        # A dead mirror must not make the registry's own 404 look like an outage.
+        is_missing = _rank(outcomes[last]) == _NOT_FOUND and min(map(_rank, outcomes.values())) >= _NO_RESPONSE
+        if is_missing or not _has_failed(outcomes[last], (400, 405, 416), last):
             return outcomes[last]
         # If a host has denied or rejected the request, do not wait for the postponed mirrors. If the denial came late,
         # the client would meanwhile be served from the cache, as in an outage.
-        for host in postponed if min(map(_rank, outcomes.values())) >= 2 else ():
+        for host in postponed if min(map(_rank, outcomes.values())) >= _NO_RESPONSE else ():
             if host != last and await is_final(host, budget):
                 return outcomes[host]
-        return _failure_to_report(outcomes.values())
+        return min(outcomes.values(), key=_rank)
 
-    async def _hosts(self, location: _InRegistry) -> Sequence[RegistryHost]:
+    def _lacks_headers(self, mirror: RegistryHost, location: InRegistry) -> bool:
+        """Return whether a request lacks the headers that `hosts.toml` has for a mirror, and has no other credential.
+
+        They may be the node's credentials there. The response then does not show what containerd would get.
+        """
+        is_anonymous = not location.as_node and location.authorization is None
+        return bool(mirror.headers) and (is_anonymous or not self._tokens.has_credentials)
+
+    async def _hosts(self, location: InRegistry) -> Sequence[RegistryHost]:
         """Return the hosts to ask for `location`, in order. There is at least one.
 
         Raises:
@@ -394,8 +399,19 @@ class Registries:
                 name,
             )
 
+    async def _ask_registry(
+        self, host: RegistryHost, location: InRegistry, send: Send, budget: RetryBudget
+    ) -> tuple[Hop, UpstreamResponse]:
+        """Send a request to the last host, which is the registry itself. Raises UpstreamDown for an ingress's 404."""
+        hop, response = await self._ask_host(host, location, send, budget)
+        if response.status == 404 and not isinstance(location, ListInRegistry):
+            url = (await self.urls(location))[-1]
+            if await is_unrouted(self._client, url, hop, response):
+                raise UpstreamDown(f"{url.origin} answers 404 even for /v2/, so the registry behind it is missing")
+        return hop, response
+
     async def _ask_mirror(
-        self, host: RegistryHost, location: _InRegistry, send: Send, budget: RetryBudget, *, client_only: bool
+        self, host: RegistryHost, location: InRegistry, send: Send, budget: RetryBudget
     ) -> tuple[Hop, UpstreamResponse]:
         """Send a request to a mirror, which is any host before the last, and record whether the mirror is down.
 
@@ -416,7 +432,7 @@ class Registries:
             self._dead.pop(host.api, None)
             return response
 
-        ask_host = partial(self._ask_host, host, send=watched, budget=budget, client_only=client_only)
+        ask_host = partial(self._ask_host, host, send=watched, budget=budget, is_mirror=True)
         try:
             bare = replace(location, authorization=None)
             if PullToken.of(location.authorization):  # The mirror may show other images to an anonymous token.
@@ -428,11 +444,11 @@ class Registries:
         return await ask_host(location)
 
     async def _ask_host(
-        self, host: RegistryHost, location: _InRegistry, send: Send, budget: RetryBudget, *, client_only: bool
+        self, host: RegistryHost, location: InRegistry, send: Send, budget: RetryBudget, *, is_mirror: bool = False
     ) -> tuple[Hop, UpstreamResponse]:
         """Send a request to one host. If the root URL of the host's API is not known, find it first."""
         roots = self._roots(host, location)
-        ask_at = partial(self._ask_at, client_only=client_only)
+        ask_at = partial(self._ask_at, is_mirror=is_mirror)
         root = self._api_roots.known(roots)
         if root is None:
             # Request a range only of blobs, which are large. Artifactory responds with 400 to a request for a range of
@@ -467,21 +483,19 @@ class Registries:
         return hop, response
 
     async def _ask_at(
-        self, location: _InRegistry, url: UpstreamUrl, send: Send, budget: RetryBudget, *, client_only: bool
+        self, location: InRegistry, url: UpstreamUrl, send: Send, budget: RetryBudget, *, is_mirror: bool
     ) -> tuple[Hop, UpstreamResponse]:
-        """Send a request with the client's credential, or with the node's own if the client's is missing or denied.
-
-        With `client_only`, the node credential is never used.
+        """Send a request to `url`, with the location's identity.
 
         The node may still be waiting for a password from a credential provider, and have no other credential. A denial
         is then raised as NodeNotLoggedIn, and any other response has `lacked_login` set, because the same request may
         succeed once the password has arrived.
         """
-        scope, provided = self._scope(location, url, client_only=client_only)
-        location, url = replace(location, authorization=scope.client_credential), scope.url
+        scope, provided = self._scope(location, url)
+        scope, url = replace(scope, is_mirror=is_mirror), scope.url
         has_login = provided.are_current or bool(url.headers) or await self._tokens.has_entry(scope)
         try:
-            hop, response = await self._ask_in_turn(location, scope, send, budget)
+            hop, response = await self._ask_as(scope, send, budget)
         except UpstreamBlocked, LoginWanted:
             raise
         except UpstreamDenied as denial:
@@ -493,56 +507,19 @@ class Registries:
             raise NodeNotLoggedIn.after(denial) from denial
         return hop, response if has_login else replace(response, lacked_login=True)
 
-    def _scope(self, location: _InRegistry, url: UpstreamUrl, *, client_only: bool) -> tuple[LoginScope, Provided]:
+    def _scope(self, location: InRegistry, url: UpstreamUrl) -> tuple[LoginScope, Provided]:
         """Return how to log in at the host of `url`, and what the credential providers have for it."""
         repository = normal_repository(location.registry, location.repository)
-        url = replace(url, headers=()) if client_only else url
-        credential, login = location.authorization, _login_of(location)
+        as_node = location.as_node and location.requester is Requester.NODE
+        url = url if as_node else replace(url, headers=())
+        credential, login = None if as_node else location.authorization, _login_of(location)
         if not _takes_pull_secrets(location.registry, url):
             credential = None if PullToken.of(credential) else credential
             login = replace(login, stops_at_challenge=False)
-        provided = Provided() if client_only else self._providers.cached(_image_names(location, url))
+        provided = self._providers.cached(_image_names(location, url)) if as_node else Provided()
         return LoginScope(
-            location.registry, url, repository, credential, client_only, provided.credentials, login
+            location.registry, url, repository, credential, as_node, provided.credentials, login
         ), provided
-
-    async def _ask_in_turn(
-        self, location: _InRegistry, scope: LoginScope, send: Send, budget: RetryBudget
-    ) -> tuple[Hop, UpstreamResponse]:
-        """Send a request with the credential in `scope`. After a client is denied, retry without its credential.
-
-        The second request uses the node's credential, or is anonymous if the node has none. If it is denied too, the
-        first denial is raised. There is no second request if the client sent no credential, if `scope.client_only` is
-        set, or after a firewall's 403.
-        """
-        ask_as_client = partial(self._ask_as, scope, send, budget)
-        # Remember a 401 for the whole repository, because containerd's first request for each layer has no credential.
-        # Lists are exempt, because a registry may deny lists to clients that may pull.
-        if location.authorization is None and not isinstance(location, ListInRegistry):
-            repository = self._tokens.key(scope), scope.url.target.rsplit("/", 2)[0]
-            key, breakers = (repository, scope.login.stops_at_challenge), self._retries.breakers
-            result = await breakers.unless_failed(key, UpstreamDenied, ask_as_client, asks_anew=scope.login.is_new)
-            # A success without a token also ends the denial of the requests that would fetch one.
-            if scope.login.stops_at_challenge:
-                breakers.forget_failure((repository, False))
-            return result
-        try:
-            return await ask_as_client()
-        except UpstreamDenied as denial:
-            if location.authorization is None or scope.client_only or isinstance(denial, UpstreamBlocked):
-                raise
-            as_node = replace(scope, client_credential=None)
-            try:
-                if self._tokens.has_credentials or scope.provided:
-                    return await self._ask_as(as_node, send, budget)
-                # containerd has just asked anonymously. Reuse that denial, because obtaining it took a request for a
-                # token.
-                return await self._ask_in_turn(replace(location, authorization=None), as_node, send, budget)
-            except UpstreamBlocked:
-                raise  # Raising the client's denial instead would imply that the node credential was denied too.
-            except UpstreamDenied:
-                pass
-            raise
 
     async def _ask_as(self, scope: LoginScope, send: Send, budget: RetryBudget) -> tuple[Hop, UpstreamResponse]:
         """Send a request with the credentials of `scope`, log in if necessary, and follow redirects.
@@ -560,15 +537,8 @@ class Registries:
         except UpstreamDenied as error:
             # A token server has denied the login, which applies to the whole repository. So report 401, although
             # ghcr.io responds with 403 for private repositories.
-            denial = type(error)(str(error), status=401, challenge=_challenge(scope, log_in))
-            denial.response_date = error.response_date
-            raise denial from error
-        except UpstreamUnavailable as error:
-            # Otherwise an outage or a rate limit of the anonymous attempt would hide the denial from the access check.
-            if log_in.is_node_denied and scope.login.is_new:
-                text = f"{scope.url.origin}/{scope.repository} denies the node credential; without it, {error}"
-                raise UpstreamDenied(text, status=401, challenge=_challenge(scope, log_in)) from error
-            raise
+            kind = LoginDenied if type(error) is UpstreamDenied else type(error)
+            raise kind(str(error), status=401, challenge=_challenge(scope, log_in)) from error
         if response.status not in (401, 403):
             return hop, response
         may_be_blocked = response.status == 403 and not await self._needs_headers(scope)
@@ -576,8 +546,8 @@ class Registries:
             raise UpstreamBlocked(blocked_text(hop.url), status=403)
         # Not the whole URL: other clients may get this error too, and a folder of `--registry` may be a token.
         text = failure_text(response, f"{scope.url.origin}/{scope.repository}")
-        was_anonymous = log_in.is_node_denied and token_server(response) is not None and hop.url == scope.url
-        kind = AnonymousDeniedToo if was_anonymous else UpstreamDenied
+        is_login = response.status == 401 and Credential.from_basic(hop.authorization) and not token_server(response)
+        kind = LoginDenied if is_login else UpstreamDenied
         raise kind(text, status=response.status, challenge=_challenge(scope, log_in))
 
     async def _needs_headers(self, scope: LoginScope) -> bool:
@@ -589,10 +559,10 @@ class Registries:
         found = await self._read_hosts.get(scope.registry) if scope.registry is not None else None
         return found is None or any(host.headers for host in found.in_order)
 
-    def _roots(self, host: RegistryHost, location: _InRegistry) -> tuple[str, ...]:
+    def _roots(self, host: RegistryHost, location: InRegistry) -> tuple[str, ...]:
         return api_roots(self._names.base(location.registry)) if host.api is None else (host.api,)
 
-    def _url(self, host: RegistryHost, root: str, location: _InRegistry) -> UpstreamUrl:
+    def _url(self, host: RegistryHost, root: str, location: InRegistry) -> UpstreamUrl:
         repository = normal_repository(location.registry, location.repository)
         match location:
             case BlobInRegistry():
@@ -616,15 +586,15 @@ class Registries:
         return replace(url, headers=host.headers) if self._tokens.has_credentials else url
 
 
-def _login_of(location: _InRegistry) -> Login:
+def _login_of(location: InRegistry) -> Login:
     return Login() if isinstance(location, ListInRegistry) else location.login
 
 
-def _with_login(location: _InRegistry, login: Login) -> _InRegistry:
+def _with_login(location: InRegistry, login: Login) -> InRegistry:
     return location if isinstance(location, ListInRegistry) else replace(location, login=login)
 
 
-def _image_names(location: _InRegistry, url: UpstreamUrl) -> tuple[str, str]:
+def _image_names(location: InRegistry, url: UpstreamUrl) -> tuple[str, str]:
     """Return the two names of the image that a credential provider may match, each as `host/repository`.
 
     The first name has the host of `url`, which may be a mirror. The second has the registry's name. The entries of
@@ -639,6 +609,10 @@ async def _outcome(asking: Awaitable[tuple[Hop, UpstreamResponse]]) -> _Outcome:
         return await asking
     except (UpstreamDenied, UpstreamUnavailable) as error:
         return error
+
+
+def _without_login(outcome: _Outcome) -> _Outcome:
+    return outcome if isinstance(outcome, PeerdError) else (outcome[0], replace(outcome[1], lacked_login=True))
 
 
 def _result(outcome: _Outcome) -> tuple[Hop, UpstreamResponse]:
@@ -665,28 +639,15 @@ def _has_failed(outcome: _Outcome, repeated: Container[int], host: RegistryHost)
     return outcome[1].status >= 300 and outcome[1].status not in repeated
 
 
-def _failure_to_report(failures: Collection[_Outcome]) -> _Outcome:
-    """Choose which of several hosts' failures to report: the first one with the lowest `_rank`.
-
-    An exception's `response_date` says when upstream sent the error, and None means just now. The chosen exception gets
-    the most recent `response_date` of all failures of its type.
-    """
-    failure = min(failures, key=_rank)
-    if isinstance(failure, PeerdError):
-        dates = [one.response_date for one in failures if isinstance(one, type(failure))]
-        failure.response_date = max(filter(None, dates), key=lambda one: one.at) if all(dates) else None
-    return failure
-
-
 def _rank(failed: _Outcome) -> int:
-    """Return the rank of a failure: 0 for a denial, 1 for another rejection, 2 for an outage, 3 for not found.
+    """Return the rank of one host's failure. The failure with the lowest rank is reported.
 
-    A firewall's 403 and any other unusable response rank as an outage. The failure with the lowest rank is reported,
-    because a denial must not look like an outage, and an outage must not look like a deleted image.
+    A denial must not look like an outage, and a mirror's 404 must not look like a deleted image.
     """
     if isinstance(failed, PeerdError):
-        return 0 if isinstance(failed, UpstreamDenied) and not isinstance(failed, UpstreamBlocked) else 2
-    return 3 if failed[1].status in (404, 410) else 1 if failed[1].status < 500 else 2
+        is_denial = isinstance(failed, UpstreamDenied) and not isinstance(failed, UpstreamBlocked)
+        return _DENIED if is_denial else _NO_RESPONSE
+    return _NOT_FOUND if failed[1].status in (404, 410) else _REJECTED if failed[1].status < 500 else _NO_RESPONSE
 
 
 def _takes_pull_secrets(registry: str | None, url: UpstreamUrl) -> bool:

@@ -15,8 +15,6 @@ redirects. It pauses only within its first 10 s. Its worst cases are:
 * 429 without `Retry-After`: 5 requests in 2 s. While the 429s last, only an operation that needs a current verdict,
   such as the first of a pull, still sends one request.
 * Untrusted certificate: no retry, and further requests fail at once for 10 s.
-* 404, or 401 if the client sent no credential: no retry, and the same request fails at once for 2 s. A 404 is not
-  remembered for content on the operator's keep list.
 
 If a registry has mirrors, each mirror is first tried without pauses. As in containerd, it gets up to 5 requests while
 it responds with 408 or 429 without `Retry-After`. A mirror that was down or busy may be tried again after all other
@@ -39,7 +37,7 @@ from collections.abc import Awaitable, Callable, Hashable, Iterator
 from contextlib import AsyncExitStack, suppress
 from dataclasses import dataclass, field
 
-from cachetools import LRUCache, TTLCache
+from cachetools import LRUCache
 
 from app.backoff import backoff_seconds
 from app.content.byte_range import ByteRange
@@ -55,7 +53,6 @@ from app.errors import (
     UpstreamUnavailable,
     UpstreamUntrusted,
     anew,
-    repeated,
     without_frames,
 )
 from app.upstream.lookup_progress import note_response
@@ -72,10 +69,6 @@ _HOST_PAUSE_SECONDS_MAX = 4.0
 # The longest `Retry-After` that is obeyed, so that a wrong date does not exclude a host forever.
 _RETRY_AFTER_SECONDS_MAX = 3600.0
 _UNTRUSTED_SECONDS = 10.0
-# How long a 404 or 401 is remembered. Clients repeat such requests, and the clients of many nodes send the same
-# requests. The time is short, because newly pushed content must still appear quickly.
-_FAILURE_SECONDS = 2.0
-_FAILURES_MAX = 4096
 
 
 @dataclass(slots=True)
@@ -103,9 +96,9 @@ class HostPause:
 
 
 class CircuitBreakers:
-    """Delays or fails requests without sending them, if the host has just sent a 429 or failed the same request.
+    """Delays or fails requests without sending them, if the host has just sent a 429 or an untrusted certificate.
 
-    All hosts share the same bounded tables, so that clients cannot fill the memory by naming many hosts. Use this
+    All hosts share one bounded table, so that clients cannot fill the memory by naming many hosts. Use this
     object only on the event loop.
 
     Attributes:
@@ -117,7 +110,6 @@ class CircuitBreakers:
         self.pauses: LRUCache[Hashable, HostPause] = LRUCache(_QUOTAS_MAX)
         self._clock = clock
         self._rng = rng
-        self._failures: TTLCache[Hashable, tuple[PeerdError, float]] = TTLCache(_FAILURES_MAX, _FAILURE_SECONDS, clock)
 
     def limited(self, quota: Hashable, retry_after_seconds: float | None) -> None:
         """Record a 429, and pause the requests that share the rate limit `quota`.
@@ -144,30 +136,6 @@ class CircuitBreakers:
         self.pauses[quota] = HostPause(now, now + _UNTRUSTED_SECONDS, error=without_frames(error))
         if before is None or str(before.error) != str(error):
             log.warning("%s", error)
-
-    async def unless_failed[Found](
-        self, key: Hashable, kind: type[PeerdError], ask: Callable[[], Awaitable[Found]], *, asks_anew: bool = False
-    ) -> Found:
-        """Return the result of `ask`, unless a call with the same `key` has just failed.
-
-        An error of type `kind` is remembered for a short time, and raised again without calling `ask`. As an exception,
-        UpstreamDenied is remembered only for status 401. `key` must include the credential, because another credential
-        may have more permissions. `asks_anew` forgets the remembered error first.
-        """
-        if asks_anew:
-            self.forget_failure(key)
-        if (known := self._failures.get(key)) is not None:
-            raise repeated(*known, now=self._clock())
-        try:
-            return await ask()
-        except kind as error:
-            if not isinstance(error, UpstreamDenied) or error.status == 401:  # A 403 may apply to a single image.
-                self._failures[key] = without_frames(error), self._clock()
-            raise
-
-    def forget_failure(self, key: Hashable) -> None:
-        """Forget the error that `unless_failed` has remembered under `key`, if there is one."""
-        self._failures.pop(key, None)
 
 
 # Statuses that mean that only this request has failed, so that a retry often succeeds. Cloudflare responds with 520 to

@@ -29,7 +29,6 @@ from app.content.source import Candidate, Content, ManifestStat, Sink, Stat
 from app.content.url_digest import is_blob_url
 from app.errors import (
     ContentChanged,
-    ContentUnknown,
     PeerdError,
     RangesUnsupported,
     SourceLied,
@@ -53,7 +52,7 @@ from app.upstream.policy.dns import DnsLookups, Resolve, resolve
 from app.upstream.policy.guard import Guard
 from app.upstream.policy.trust import Trust
 from app.upstream.policy.url import UpstreamUrl
-from app.upstream.redirects import RedirectCache, ask, headers_of, request_hash
+from app.upstream.redirects import RedirectCache, ask, headers_of
 from app.upstream.registry import Registries
 from app.upstream.retry import RetryBudget, RetryPolicy
 from app.upstream.transport.async_client import ControlClient, GuardedTransport
@@ -100,7 +99,8 @@ class UpstreamSource:
         self.is_trusted = self._registry.is_trusted
         self.check_requester = self._registry.check_requester
         self.node_secret = self._registry.node_secret
-        self.login_state = self._registry.login_state
+        self.login_age_seconds = self._registry.login_age_seconds
+        self.rejects_password = self._registry.rejects_password
         self.can_log_in = self._registry.can_log_in
         self.renew_login = self._registry.renew_login
         self.awaits_provider = self._registry.awaits_provider
@@ -183,21 +183,16 @@ class UpstreamSource:
             return iter(())
         return self._retries.attempts(content.location.host, partial(self.fetch, content, content.location), chunk)
 
-    async def stat(self, location: Location, *, client_only: bool = False) -> Stat:
+    async def stat(self, location: Location) -> Stat:
         """Request the size and the version of a blob or file from upstream.
-
-        With `client_only`, only the client's credential is used, never the node credential, and remembered 404
-        responses are ignored.
 
         Raises UpstreamError, ContentUnknown or SourceLied.
         """
-        stat, body = await self.respond(location, FIRST_BYTE, client_only=client_only)
+        stat, body = await self.respond(location, FIRST_BYTE)
         await body.discard()
         return stat
 
-    async def respond(
-        self, location: Location, selection: Mapping[str, str], *, client_only: bool = False
-    ) -> tuple[Stat, UnreadBody]:
+    async def respond(self, location: Location, selection: Mapping[str, str]) -> tuple[Stat, UnreadBody]:
         """Request a blob or file, and return its size and version (as `stat` does), and the response's unread body.
 
         `selection` has the request headers that select a range. If it is empty, or upstream does not send the range,
@@ -207,31 +202,19 @@ class UpstreamSource:
 
         async def ask_for(headers: Mapping[str, str]) -> UpstreamResponse:
             send = sending(chain.get, headers)
-            return await self._ask(location, send, self._retries.begin(), client_only=client_only)
+            return await self._ask(location, send, self._retries.begin())
 
-        async def describe() -> tuple[Stat, UnreadBody]:
-            async with aclosing(chain):
-                stat, span = await probe_file(ask_for, selection, str(location))
-                return chain.described(stat) if isinstance(location, FileAtUrl) else stat, chain.take_body(span)
+        async with aclosing(chain):
+            stat, span = await probe_file(ask_for, selection, str(location))
+            return chain.described(stat) if isinstance(location, FileAtUrl) else stat, chain.take_body(span)
 
-        if client_only or (isinstance(location, FileAtUrl) and (location.is_kept or location.not_before is not None)):
-            return await describe()
-        return await self._breakers.unless_failed(request_hash(location), ContentUnknown, describe)
-
-    async def manifest_stat(self, location: ManifestInRegistry, *, client_only: bool = False) -> ManifestStat:
-        """Return the digest, media type and size of the current manifest. Raises the same errors as `stat`.
-
-        With `client_only`, the node credential is not used, and a remembered 404 is ignored.
-        """
-        if client_only or location.login.is_new:
-            return await self._registry.manifest_stat(location, client_only=client_only)
-        key = ("HEAD", request_hash(location))
-        return await self._breakers.unless_failed(key, ContentUnknown, lambda: self._registry.manifest_stat(location))
+    async def manifest_stat(self, location: ManifestInRegistry) -> ManifestStat:
+        """Return the digest, media type and size of the current manifest. Raises the same errors as `stat`."""
+        return await self._registry.manifest_stat(location)
 
     async def manifest(self, location: ManifestInRegistry) -> tuple[bytes, str]:
         """Return the bytes of a manifest, not checked against their digest, and its media type. Raises as `stat`."""
-        key = ("GET", request_hash(location))
-        return await self._breakers.unless_failed(key, ContentUnknown, lambda: self._registry.manifest(location))
+        return await self._registry.manifest(location)
 
     async def has_credential(self, location: ManifestInRegistry) -> bool:
         """Return whether this node has a credential or credential provider for the image's registry or mirrors."""
@@ -399,13 +382,8 @@ class UpstreamSource:
                 raise SourceUnavailable(str(error)) from error
             raise
 
-    async def _ask(
-        self, location: Location, send: Send, budget: RetryBudget, *, client_only: bool = False
-    ) -> UpstreamResponse:
-        """Request a blob or file, and remember where the redirects ended.
-
-        With `client_only`, the node credential is not used.
-        """
+    async def _ask(self, location: Location, send: Send, budget: RetryBudget) -> UpstreamResponse:
+        """Request a blob or file, and remember where the redirects ended."""
         urls = await self._urls(location)
         if isinstance(location, FileAtUrl):
             # The node credential is never used for a file. If the file's own server sends a challenge, the client
@@ -416,12 +394,12 @@ class UpstreamSource:
             if _is_at_registry_api(location) and await is_blocked(self._client, urls[0], last, response):
                 raise UpstreamBlocked(blocked_text(last.url), status=403)
         else:
-            last, response = await self._ask_registry(location, urls, send, budget, client_only=client_only)
+            last, response = await self._ask_registry(location, urls, send, budget)
         self._locations.remember(location, last.url if last.url in urls else urls[0], last, response.status)
         return response
 
     async def _ask_registry(
-        self, blob: BlobInRegistry, urls: list[UpstreamUrl], send: Send, budget: RetryBudget, *, client_only: bool
+        self, blob: BlobInRegistry, urls: list[UpstreamUrl], send: Send, budget: RetryBudget
     ) -> tuple[Hop, UpstreamResponse]:
         """Request a blob, and tell the listeners of `follow_redirects` where the registry has redirected the request.
 
@@ -438,7 +416,7 @@ class UpstreamSource:
                 target = hop.url
             return await send(hop)
 
-        last, response = await self._registry.ask(blob, watched, budget, client_only=client_only)
+        last, response = await self._registry.ask(blob, watched, budget)
         # With a credential, the store may have sent other bytes than it sends for the URL alone.
         is_at_store = response.status in (200, 206) and last.authorization is None
         if target is not None and is_at_store and self.is_trusted(blob.registry):

@@ -43,7 +43,6 @@ from app.content.source import Content, ManifestStat, Stat
 from app.errors import ContentUnknown, PeerdError, UpstreamDenied, UpstreamDown
 from app.observability.metrics import Metrics
 from app.resolver.blobs import Found
-from app.upstream.auth.token import LoginState
 from app.upstream.lookup_progress import Probed
 from tests.access.world import basic
 from tests.cache.unopened import unopened_cache
@@ -138,21 +137,24 @@ class _Upstream:
     def is_trusted(self, registry: str) -> bool:
         return registry == HOST
 
-    async def stat(self, location: BlobInRegistry, *, client_only: bool) -> Stat:
-        return Stat(await self._size(location, location.digest, client_only), None)
+    async def stat(self, location: BlobInRegistry) -> Stat:
+        return Stat(await self._size(location, location.digest), None)
 
-    async def manifest_stat(self, location: ManifestInRegistry, *, client_only: bool) -> ManifestStat:
+    async def manifest_stat(self, location: ManifestInRegistry) -> ManifestStat:
         digest = Digest.parse(str(location.reference))
-        return ManifestStat(digest, oci.MANIFEST, await self._size(location, digest, client_only))
+        return ManifestStat(digest, oci.MANIFEST, await self._size(location, digest))
 
     async def node_secret(self, _location: Part) -> str | None:
         return self.node.credential and self.node.credential.secret
 
-    async def login_state(self, _location: Part, **_: object) -> LoginState:
-        return LoginState()
+    async def login_age_seconds(self, _location: Part) -> float:
+        return 0.0
 
-    async def _size(self, location: Part, digest: Digest, client_only: bool) -> int:
-        identity = Identity(location.authorization) if client_only else self.node.credential
+    async def rejects_password(self, _location: Part) -> bool:
+        return False
+
+    async def _size(self, location: Part, digest: Digest) -> int:
+        identity = self.node.credential if location.as_node else Identity(location.authorization)
         assert identity is not None
         return await self.registry.size_for(identity, digest)
 
@@ -165,6 +167,9 @@ class Finder:
 
     async def find(self, _location: Part, **_: object) -> Any:
         return _FOUND
+
+    async def sample(self, _scope: Name) -> None:
+        return None
 
 
 @dataclass(frozen=True)
@@ -201,6 +206,12 @@ class Listed(Kept):
         return {} if self.all_keepers() is None else {SCOPE: IMAGE}
 
     def is_ready(self, scope: Name) -> bool:
+        return False
+
+    def is_known(self) -> bool:
+        return True
+
+    def keeps_as_public(self, key: ContentKey, scope: Name) -> bool:
         return False
 
     def revision(self) -> object:

@@ -97,22 +97,21 @@ def test_formerly_public_image_is_not_served_through_another_repository(node: Lo
         node.restart()
 
 
-@pytest.mark.parametrize("is_denial_seen", [True, False], ids=["after a 401", "401s went elsewhere"])
-def test_revoked_secret_gets_nothing_when_its_account_is_locked(
-    node: LocalNode, hub: TokenRegistry, is_denial_seen: bool
+def test_secret_that_was_seen_rejected_gets_nothing_when_its_account_is_locked(
+    node: LocalNode, hub: TokenRegistry
 ) -> None:
     assert Pull(node, "red/app", ALICE).image() == OLD
     del hub.rights[ALICE]
-    if is_denial_seen:
-        assert Pull(node, "red/app", ALICE).image() is None
+    assert Pull(node, "red/app", ALICE).image() is None
     hub.locked.add(ALICE)
     for reference in ("v1", DIGEST, "v1"):
         assert Pull(node, "red/app", ALICE).image(reference) is None
 
 
-def test_429_for_all_logins_is_an_outage(node: LocalNode, hub: TokenRegistry) -> None:
+@pytest.mark.parametrize("locked", [{ALICE}, {ALICE, None}], ids=["for one account", "for all"])
+def test_429_for_a_login_is_an_outage(node: LocalNode, hub: TokenRegistry, locked: set[str]) -> None:
     assert Pull(node, "red/app", ALICE).image() == OLD
-    hub.locked |= {ALICE, None}
+    hub.locked |= locked
     assert Pull(node, "red/app", ALICE).image() == OLD
 
 
@@ -200,7 +199,7 @@ async def test_node_without_egress_declines_the_lookups_of_its_peers() -> None:
         await asyncio.sleep(30)
         return []
 
-    collapsing = CollapsingRoutes(Mock(), Mock(), [], Mock(public_facts=hangs), Mock())
+    collapsing = CollapsingRoutes(Mock(), [], Mock(public_facts=hangs), Mock())
     transport = httpx.ASGITransport(Router(collapsing.routes))
     async with httpx.AsyncClient(transport=transport, base_url="http://peer.test") as peer:
 

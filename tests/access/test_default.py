@@ -67,22 +67,28 @@ def test_refused_credential_gets_the_denial_not_the_page_for_anonymous_clients(w
         assert node.ask(f"/blobs/{world.origin.url}/files/report", headers={"Authorization": WRONG}).status == 401
 
 
-@pytest.mark.parametrize("was_denied", [False, True])
-def test_html_file_ends_no_denial_of_its_url(world: World, tmp_path: Path, was_denied: bool) -> None:
-    """It may be a static maintenance page. Other nodes would then serve the real file to the revoked credential."""
-    target, page = f"/blobs/{world.origin.url}/files/report", b"<html>Maintenance</html>"
+@pytest.mark.parametrize(
+    "headers",
+    [{"Content_Type": "text/html", "ETag": '"2"'}, {"Content_Type": "application/json", "ETag": '"2"'}, {}],
+    ids=["a page", "a document", "without a version"],
+)
+def test_response_after_a_denial_proves_only_itself(world: World, tmp_path: Path, headers: dict[str, str]) -> None:
+    """It may be a static maintenance notice, which must not give the real file to the revoked credential."""
+    target, notice = f"/blobs/{world.origin.url}/files/report", b"Maintenance"
     with local_node(tmp_path, *world.options, *NOW) as node:
-        world.origin.at("/files/report", always(response(401 if was_denied else 500)))
-        assert gets(node, target, ALICE) is None
-        time.sleep(LATER_SECONDS)
-        world.origin.at("/files/report", file(page, Content_Type="text/html", ETag='"1"'))
-        assert gets(node, target, ALICE) == page
-        world.origin.at("/files/report", always(response(500)))
-        assert gets(node, target, ALICE) == (None if was_denied else page)
+        for script, expected in (
+            (file(b"report", ETag='"1"'), b"report"),
+            (always(response(401)), None),
+            (file(notice, **headers), notice),
+            (always(response(500)), notice if headers else None),
+        ):
+            world.origin.at("/files/report", script)
+            assert gets(node, target, ALICE) == expected
+            time.sleep(LATER_SECONDS)
 
 
-@pytest.mark.parametrize(("name", "ends_denial"), [("config.json", True), ("index.html", False)])
-def test_html_file_ends_no_denial_of_its_model(world: World, tmp_path: Path, name: str, ends_denial: bool) -> None:
+@pytest.mark.parametrize("name", ["config.json", "index.html"])
+def test_file_after_a_denial_opens_no_other_of_its_model(world: World, tmp_path: Path, name: str) -> None:
     repository, weights = world.hub.repositories["org/gated"], world.models["gated"]
     repository.push({"model.bin": weights, name: b"{}"})
     world.hub.has_lists, tokens, other = False, repository.tokens, f"/hf/org/gated/resolve/main/{name}"
@@ -94,7 +100,7 @@ def test_html_file_ends_no_denial_of_its_model(world: World, tmp_path: Path, nam
         repository.tokens = tokens
         assert gets(node, other, TOKEN) == b"{}"
         world.cause("500")
-        assert gets(node, WEIGHTS.format("gated"), TOKEN) == (weights if ends_denial else None)
+        assert gets(node, WEIGHTS.format("gated"), TOKEN) is None
 
 
 def test_signed_file_from_consent_cluster_does_not_become_public(world: World, tmp_path: Path) -> None:

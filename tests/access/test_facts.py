@@ -183,10 +183,15 @@ def test_duration_of_a_message_moves_no_date() -> None:
 
 
 def test_grant_loses_its_date_if_the_clock_is_set_back() -> None:
-    grant = without_future(said(MEMBER, HOUR_MS), now=1)
+    (grant,) = without_future([said(MEMBER, HOUR_MS)], now=1)
     assert [standing([grant]), standing([grant, said(DENIED, 2)])] == ["member", "denied"]
 
 
 def test_denial_can_end_if_the_clock_is_set_back() -> None:
-    facts = [without_future(said(one, 2 * HOUR_MS), now=HOUR_MS) for one in (MEMBER, DENIED)]
+    facts = without_future([said(one, 2 * HOUR_MS) for one in (MEMBER, DENIED)], now=HOUR_MS)
     assert [standing(facts), standing([*facts, said(MEMBER, HOUR_MS)])] == ["denied", "member"]
+
+
+def test_denial_that_has_ended_stays_so_if_the_clock_is_set_back() -> None:
+    facts = without_future([said(DENIED, 2 * HOUR_MS), said(MEMBER, 3 * HOUR_MS)], now=HOUR_MS)
+    assert [standing(facts), standing([*facts, said(DENIED, HOUR_MS)])] == ["member", "denied"]

@@ -7,13 +7,11 @@ from unittest.mock import Mock
 
 import httpx
 import pytest
+from pydantic import ValidationError
 from starlette.routing import Router
 
 from app.content.digest import Digest
-from app.content.location import FileAtUrl
-from app.content.requester import Requester
 from app.peer_rpc.calls import PUBLIC_PATH
-from app.peer_rpc.documents import location_fields
 from app.peer_rpc.request_collapsing import CollapsingRoutes
 from tests.access.in_process import LocalNode, local_node
 from tests.access.pulls import NOW, gets
@@ -118,8 +116,9 @@ def test_honest_layer_is_downloaded_once_and_kept(world: World, tmp_path: Path, 
 
 
 async def test_peer_cannot_have_a_digest_checked_at_another_url() -> None:
-    access, claim = Mock(), FileAtUrl("https://own.test/other", Digest.of(b"private"), requester=Requester.NODE)
-    transport = httpx.ASGITransport(Router(CollapsingRoutes(Mock(), Mock(), [], access, Mock()).routes))
+    access, claim = Mock(), {"file_url": "https://own.test/other", "digest": str(Digest.of(b"private"))}
+    transport = httpx.ASGITransport(Router(CollapsingRoutes(Mock(), [], access, Mock()).routes))
     async with httpx.AsyncClient(transport=transport, base_url="http://peer.test") as peer:
-        reply = await peer.post(PUBLIC_PATH, json={**location_fields(claim), "hops": 0})
-    assert (reply.status_code, reply.text, access.mock_calls) == (404, "not a digest in a registry", [])
+        with pytest.raises(ValidationError):
+            await peer.post(PUBLIC_PATH, json={**claim, "hops": 0})
+    assert not access.mock_calls

@@ -45,7 +45,7 @@ def test_facts_are_written(tmp_path: Path) -> None:
     FactFiles(unopened_cache(tmp_path)).append([(IDENTITY, one) for one in LINES])
     ((name, data),) = files_in(tmp_path).items()
     assert Path(name).match("v2/facts/*.log")
-    assert data == FILE
+    assert data == FILE + b"\n"
 
 
 def test_facts_are_read_from_files_and_from_the_names_of_empty_ones(tmp_path: Path) -> None:

@@ -7,24 +7,30 @@ from dataclasses import dataclass, field
 import pytest
 
 from app.access.outages import (
-    ALONE,
     BACKGROUND_MAX,
+    MANIFEST_SECONDS,
+    PROBE_SECONDS,
     REUSE_SECONDS,
     SILENT_SECONDS,
     Fallback,
+    FindFallback,
     NoUsableResponse,
     OutageDetector,
-    PullStep,
+    Waiter,
 )
 from app.concurrency.tasks import Tasks
 from app.content.location import FileAtUrl
 from app.content.requester import Requester
 from app.errors import PeerdError, UpstreamDenied, UpstreamDown, UpstreamUnavailable
-from app.upstream.lookup_progress import Probed
+from app.upstream.lookup_progress import Probed, note_response
 from tests.support.virtual_time import in_virtual_time
 
 LOCATION = FileAtUrl("http://upstream.test/file", requester=Requester.NODE)
 MIRROR_TIMEOUT = 5
+
+
+async def _serve_old(_reason: PeerdError) -> str:
+    return "old"
 
 
 @dataclass
@@ -56,6 +62,8 @@ class Upstream:
     async def _ask(self) -> str:
         await asyncio.sleep(self.seconds)
         self.ended += 1
+        if not isinstance(self.error, UpstreamDown):
+            note_response()
         if isinstance(self.error, UpstreamUnavailable):
             raise NoUsableResponse(
                 self.error, is_outage=isinstance(self.error, UpstreamDown) and not self.has_credential
@@ -64,20 +72,24 @@ class Upstream:
             raise self.error
         return "fresh"
 
-    async def get(
-        self, *, needs_outage: bool, request: object = 0, is_reusable: bool = False, step: PullStep = ALONE
-    ) -> tuple[str, float]:
+    async def get(self, *, needs_outage: bool, request: object = 0, is_reusable: bool = False) -> tuple[str, float]:
         """The result, or the name of the error, and how long it took."""
 
-        async def serve(_reason: PeerdError) -> str:
-            return "old"
-
         async def fallback() -> Fallback[str]:
-            return Fallback(serve, needs_outage=needs_outage, is_reusable=is_reusable, is_kept=step is not ALONE)
+            return Fallback(_serve_old, needs_outage=needs_outage, is_reusable=is_reusable)
 
+        return await self._timed(Waiter(request, request), fallback)
+
+    async def get_tag(self, client: str = "a") -> tuple[str, float]:
+        async def fallback() -> Fallback[str]:
+            return Fallback(_serve_old, MANIFEST_SECONDS, needs_outage=True, is_reusable=False, accepts_silence=True)
+
+        return await self._timed(Waiter("tag", client), fallback)
+
+    async def _timed(self, waiter: Waiter, fallback: FindFallback[str]) -> tuple[str, float]:
         began = self.clock()
         try:
-            result = await self._outages.result_or_fallback(request, LOCATION, self._ask, fallback, step)
+            result = await self._outages.result_or_fallback(waiter, LOCATION, self._ask, fallback)
         except PeerdError as error:
             result = type(error).__name__
         return result, round(self.clock() - began, 3)
@@ -120,15 +132,15 @@ async def test_probe_does_not_add_to_the_wait_for_a_silent_server() -> None:
 @in_virtual_time
 async def test_server_that_hangs_is_down_after_one_time_out() -> None:
     upstream = Upstream(30, DOWN)
-    assert [await upstream.get(needs_outage=True) for _ in range(2)] == [("old", 30), ("old", 1)]
+    assert [await upstream.get(needs_outage=True) for _ in range(2)] == [("old", 30), ("old", PROBE_SECONDS)]
 
 
 @in_virtual_time
 async def test_server_that_hangs_for_a_credential_and_for_probes_is_down_until_it_responds() -> None:
     upstream = Upstream(30, DOWN, ignores_probes=True, has_credential=True)
     assert [await upstream.get(needs_outage=True, request=one) for one in ("manifest", "layer")] == [
-        ("old", 32),
-        ("old", 3),
+        ("old", SILENT_SECONDS),
+        ("old", 2.05),
     ]
     upstream.ignores_probes, upstream.seconds, upstream.error = False, 4, None
     assert await upstream.get(needs_outage=True, request="recovered") == ("fresh", 4)
@@ -182,7 +194,7 @@ async def test_a_late_answer_does_not_wait_for_the_search_for_a_fallback() -> No
         outages = OutageDetector(lambda *_: asyncio.sleep(0, Probed.UP), tasks=tasks, ttl_seconds=60, clock=clock)
         began = clock()
         answer = await outages.result_or_fallback(
-            "key", location, lambda: asyncio.sleep(2, "late"), lambda: asyncio.sleep(20)
+            Waiter("key", "client"), location, lambda: asyncio.sleep(2, "late"), lambda: asyncio.sleep(20)
         )
     assert (answer, clock() - began) == ("late", pytest.approx(2))
 
@@ -196,19 +208,39 @@ async def test_an_outage_is_suspected_later_while_peers_respond_late(peer_delay:
         assert await upstream.get(needs_outage=True) == ("old", waited)
 
 
+@pytest.mark.parametrize("ignores_probes", [False, True])
 @in_virtual_time
-async def test_pull_of_kept_content_waits_only_once_for_a_silent_server() -> None:
-    upstream = Upstream(100, DOWN)
-    steps = (PullStep("a", is_first=True), PullStep("a"), PullStep("a"), PullStep("b"), PullStep("a", is_first=True))
+async def test_slow_answer_about_a_tag_is_waited_for(ignores_probes: bool) -> None:
+    upstream = Upstream(MANIFEST_SECONDS - 1, ignores_probes=ignores_probes)
+    assert [await upstream.get_tag() for _ in range(2)] == [("fresh", MANIFEST_SECONDS - 1)] * 2
+
+
+@in_virtual_time
+async def test_after_one_time_limit_no_client_waits_again_until_the_registry_responds() -> None:
+    upstream = Upstream(100, DOWN, ignores_probes=True)
     async with upstream.tasks:
-        got = [await upstream.get(needs_outage=True, step=step) for step in steps]
-    assert got == [("old", seconds) for seconds in (SILENT_SECONDS, 0.5, 0.5, SILENT_SECONDS, SILENT_SECONDS)]
+        assert await upstream.get_tag("a") == ("old", MANIFEST_SECONDS)
+        later = [await upstream.get_tag(client) for client in "abc"]
+        assert all(result == "old" and seconds < PROBE_SECONDS + 1 for result, seconds in later), later
+        upstream.seconds, upstream.error, upstream.ignores_probes = 0.1, None, False
+        assert await upstream.get_tag("a") == ("fresh", 0.1)
+        upstream.seconds = 6
+        assert await upstream.get_tag("b") == ("fresh", 6)
+
+
+@in_virtual_time
+async def test_client_that_delays_its_own_responses_shortens_no_other_wait() -> None:
+    upstream = Upstream(100, DOWN)
+    async with upstream.tasks:
+        assert await upstream.get_tag("slow") == ("old", MANIFEST_SECONDS)
+        upstream.seconds, upstream.error = 6, None
+        assert await upstream.get_tag("other") == ("fresh", 6)
 
 
 @in_virtual_time
 async def test_late_answer_ends_the_silence() -> None:
     upstream = Upstream(SILENT_SECONDS + 1)
-    assert await upstream.get(needs_outage=False, step=PullStep("a")) == ("old", SILENT_SECONDS)
+    assert await upstream.get(needs_outage=False) == ("old", SILENT_SECONDS)
     await asyncio.sleep(2)
     upstream.seconds, upstream.error = 3, REFUSED
-    assert await upstream.get(needs_outage=False, step=PullStep("a")) == ("UpstreamDenied", 3)
+    assert await upstream.get(needs_outage=False) == ("UpstreamDenied", 3)

@@ -39,7 +39,7 @@ def test_hiding_404_ends_outage_access_only_with_a_password(tmp_path: Path, has_
         plugin.runs("exit 1")
         if not has_password:
             node.restart()
-        registry.at(PATH, always(response(404)))
+        registry.at(PATH, always(response(404, Content_Type="application/json")))
         wait_until(lambda: not is_served())
         node.restart()  # It repeats the 404 for a moment.
         registry.at(PATH, always(response(500)))

@@ -154,7 +154,7 @@ async def test_revocation_survives_a_power_loss(start: Start, folder: Path) -> N
 
     start().add(SCOPE, [GRANT])
     on_disk = {path: path.read_bytes() for path in folder.iterdir()}
-    syncing = asyncio.create_task((store := start()).sync_revocations())
+    syncing = asyncio.create_task((store := start()).sync())
     with patch("os.fsync", sync):
         store.add(SCOPE, [DENIAL])
         await asyncio.sleep(1)
@@ -205,10 +205,17 @@ def test_line_that_was_cut_short_costs_no_other(start: Start, folder: Path) -> N
     first = path.read_bytes()
     store.add(SCOPE, [SHOWN])
     both = path.read_bytes()
-    for size in range(len(first), len(both)):
+    for size in range(len(first), len(both) - 1):  # Without its line end, the line is still whole.
         path.write_bytes(both[:size])
         store.add(SCOPE, [later := Verdict(BOB, Outcome.MEMBER, size)])
         assert set(start().of(SCOPE)) == {GRANT, later}
+
+
+def test_zeros_after_a_power_loss_cost_no_earlier_line(start: Start, folder: Path) -> None:
+    start().add(SCOPE, [GRANT, DENIAL])
+    (path,) = folder.iterdir()
+    path.write_bytes(path.read_bytes() + bytes(300))
+    assert set(start().of(SCOPE)) == {GRANT, DENIAL}
 
 
 def test_denial_counts_after_the_clock_was_set_back(start: Start) -> None:

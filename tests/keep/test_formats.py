@@ -220,6 +220,7 @@ STORED_KEPT_COPY = {
     "subject": "subject",
     "names": {"name": '{"size": 10}'},
     "was_named": False,
+    "is_public": False,
 }
 
 

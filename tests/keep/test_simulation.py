@@ -109,7 +109,7 @@ class Node:
         self.cluster.counts["checks"] += 1
         if self.me in self.cluster.full:
             raise ContentError("no room")
-        progress.is_refused = self.me in self.cluster.refused and progress.goal.id in self.disk
+        progress.refusal = "401" if self.me in self.cluster.refused and progress.goal.id in self.disk else None
         if self.me in self.cluster.refused:
             raise UpstreamDenied("it requires a credential", status=401)
         if progress.goal.id not in self.disk:

@@ -162,16 +162,6 @@ async def test_each_version_is_found_if_keepers_keep_different_ones(seed: int) -
     assert {one.seen_at for one in await peers.resolutions(NAME)} == {10.0, 20.0, 30.0}
 
 
-async def test_node_that_still_has_the_image_is_asked_however_many_remember_its_tag() -> None:
-    me, *others = nodes = members(200)
-    rng, gossip = random.Random(1), Gossip(nodes)
-    tag, image = (key_hash(advertised.name(one.identity)) for one in (NAME, Name.of_pulled(NAME)))
-    gossip.holders = lambda key: {tag: others, image: others[-1:]}.get(key, [])
-    client = Mock(call=AsyncMock(side_effect=lambda member, *_: Resolution(2 if member == others[-1] else 1)))
-    peers = Peers(gossip, client, Ranking(float, rng), Bitfields(rng), metrics=Metrics(me.name))
-    assert Resolution(2) in await peers.resolutions(NAME)
-
-
 async def test_only_keeper_is_asked_in_an_outage_although_it_has_just_failed() -> None:
     me, keeper = nodes = members(2)
     rng = random.Random(1)

@@ -270,6 +270,7 @@ DOCUMENTS: list[tuple[Document, dict[str, Any]]] = [
             "is_vouched": False,
         },
     ),
+    (documents.TagAnswer(SCOPE.identity), {"name": SCOPE.identity, "answer": None}),
     (documents.KeptScope("abcd"), {"scope": "abcd"}),
     (documents.PageFound(is_page=True), {"is_page": True}),
     (documents.ReplacedFile("abcd", "url:1"), {"name": "abcd", "key": "url:1"}),
@@ -301,6 +302,7 @@ def test_methods_and_paths() -> None:
         "PULLING": "POST /pulling PulledImage Document",
         "PULLED": "POST /pulled PulledImage Document",
         "REPLACED": "POST /replaced ReplacedFile Document",
+        "TAG": "POST /tag TagAnswer TagAnswer",
         "SCHEDULE": "POST /schedule WantedTime BookedTime",
     }
     assert {name: path for name, path in vars(calls).items() if name.endswith("_PATH")} == {

@@ -3,7 +3,6 @@
 import asyncio
 from collections.abc import AsyncIterator, Callable
 from dataclasses import dataclass, field, replace
-from functools import partial
 from pathlib import Path
 from typing import cast
 
@@ -19,6 +18,7 @@ from app.errors import ContentUnknown, LoginWanted
 from app.resolver.blobs import Sources
 from app.resolver.manifests import Manifests, Origins
 from app.resolver.resolver import Resolver
+from app.resolver.tag_answers import NoTagPeers, TagAnswers
 from tests.content import core as cores
 from tests.resolver.other_nodes import OtherNodes
 from tests.support.oci import CONFIG, MANIFEST, descriptor, document
@@ -39,7 +39,7 @@ class Registries(Origins):
     gets: list[str] = field(default_factory=list)
     sent: set[tuple[str, Digest]] = field(default_factory=set)
 
-    async def manifest_stat(self, location: ManifestInRegistry, **_: bool) -> ManifestStat:
+    async def manifest_stat(self, location: ManifestInRegistry) -> ManifestStat:
         self.heads += 1
         data = self.current
         await asyncio.sleep(self.seconds)
@@ -77,7 +77,9 @@ async def new_manifests(tmp_path: Path, registries: Registries, others: OtherNod
         sources = Sources(cast("Upstream", registries), cores.Sources([]), [others], cores.no_limits(core.tasks))
 
         def new(**options) -> Manifests:
-            manifests = Manifests(core.reader, resolver, sources, pull_through=True, **options)
+            manifests = Manifests(
+                core.reader, resolver, sources, TagAnswers(resolver, NoTagPeers()), pull_through=True, **options
+            )
             manifests.origins = registries
             return manifests
 
@@ -133,7 +135,6 @@ async def test_host_that_claims_a_cached_manifest_must_send_it(new_manifests, ot
         await manifests.resolve(claimed)
     with pytest.raises(ContentUnknown):
         await manifests.find(replace(claimed, reference=found.digest))
-    others.names[Name.of_tag("other.test", "app", "v1")] = found
     assert await manifests.last_known(claimed, is_here) is None
 
 
@@ -162,7 +163,6 @@ async def test_version_for_an_outage(
     registries.current = NEW
     newer = await manifests.resolve(replace(TAG, reference="v2"))
     others.names[kind(NAME)] = replace(newer, seen_at=newer.seen_at + 1)
-    for last in (manifests.last_known, partial(manifests.last_whole, is_wanted=is_here)):
-        found = await last(TAG, is_here)
-        assert (found and found.digest) == (expected and Digest.of(expected))
+    found = await manifests.last_known(TAG, is_here)
+    assert (found and found.digest) == (expected and Digest.of(expected))
     assert await manifests.is_imported(TAG) == (expected is None)

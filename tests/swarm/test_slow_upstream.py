@@ -54,7 +54,7 @@ class Upstream:
 
 
 def question() -> tuple[Request, bytes]:
-    return Request({"type": "http"}), json.dumps({"hops": 0}).encode()
+    return Request({"type": "http"}), json.dumps({"registry": "reg.test", "repository": "team/app", "hops": 0}).encode()
 
 
 @in_virtual_time

@@ -2,7 +2,7 @@
 
 import json
 from base64 import b64encode
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 from app.content.digest import Digest
@@ -23,6 +23,11 @@ def blob(registry: str, repository: str = "test/app", authorization: str | None 
 
 def manifest(registry: str, reference: Digest | str = "v1", authorization: str | None = None) -> ManifestInRegistry:
     return ManifestInRegistry(registry, "test/app", reference, authorization, requester=Requester.NODE)
+
+
+def of_node[At: (BlobInRegistry, ManifestInRegistry)](location: At) -> At:
+    """The same request, with the node credential."""
+    return replace(location, as_node=True)
 
 
 def configured(port: int, auth: Path | None = None) -> UpstreamConfig:

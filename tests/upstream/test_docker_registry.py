@@ -14,7 +14,7 @@ from app.upstream.config import UpstreamConfig
 from tests.support.oci import CONFIG, descriptor, document
 from tests.support.registry import AUTHORIZATION, Registry
 from tests.upstream.reading import content, fetch
-from tests.upstream.registry import write_auths
+from tests.upstream.registry import of_node, write_auths
 
 pytestmark = pytest.mark.system
 
@@ -97,12 +97,12 @@ async def test_password_is_required(open_source, htpasswd_registry: Registry) ->
 
 async def test_password_of_node(open_source, htpasswd_registry: Registry, tmp_path: Path) -> None:
     body = pushed_manifest(htpasswd_registry)
-    location = pushed_blob(htpasswd_registry)
+    location = of_node(pushed_blob(htpasswd_registry))
     auth_file = write_auths(tmp_path, {"http://example.local/v2/": {"username": "tester", "password": "secret"}})
     source = await open_source(configured(htpasswd_registry, auth_file))
     stat = await source.stat(location)
     assert await fetch(source, content(location, stat.size, stat.validator), 5, 99) == DATA[5:99]
-    assert await source.manifest(tag()) == (body, MEDIA_TYPE)
+    assert await source.manifest(of_node(tag())) == (body, MEDIA_TYPE)
 
 
 async def test_password_of_client_is_not_used_for_others(open_source, htpasswd_registry: Registry) -> None:

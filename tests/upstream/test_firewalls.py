@@ -1,4 +1,4 @@
-"""Which 403 is a registry's verdict on the client, and which comes from a firewall or a CDN."""
+"""Which 403 or 404 is a registry's own, and which comes from a firewall, a CDN or an ingress."""
 
 from collections.abc import Awaitable
 
@@ -6,10 +6,10 @@ import pytest
 
 from app.content.location import FileAtUrl
 from app.content.requester import Requester
-from app.errors import UpstreamBlocked, UpstreamDenied
+from app.errors import ContentUnknown, LoginDenied, UpstreamBlocked, UpstreamDenied, UpstreamDown
 from tests.support.origin import always
 from tests.upstream.conversation import Asked, Wire, response
-from tests.upstream.registry import DIGEST, Registry, basic, blob, configured, manifest
+from tests.upstream.registry import DIGEST, Registry, basic, blob, configured, manifest, of_node
 
 NAME, SECRET = "example.local", basic("pod")
 BARE, PAGE = response(403), response(403, Content_Type="text/html; charset=UTF-8")
@@ -44,8 +44,8 @@ async def test_403_at_the_registry(open_registry, of_image, of_root, authorizati
     source, server = await open_registry(script)
     url = FileAtUrl(f"{server.url}/v2/test/app/blobs/{DIGEST}", DIGEST, authorization, requester=Requester.NODE)
     refusals = [
-        await refusal_of(source.manifest_stat(manifest(NAME, authorization=authorization), client_only=True)),
-        await refusal_of(source.stat(blob(NAME, authorization=authorization), client_only=True)),
+        await refusal_of(source.manifest_stat(manifest(NAME, authorization=authorization))),
+        await refusal_of(source.stat(blob(NAME, authorization=authorization))),
         await refusal_of(source.stat(url)),
     ]
     assert [(type(one), one.status) for one in refusals] == [(expected, 403)] * 3
@@ -66,7 +66,7 @@ async def test_403_after_a_redirect(serve, open_source, path: str, of_store: byt
     store = await serve(always(of_store))
     registry = await serve(Registry("Basic", {SECRET}, redirect=store.url + path))
     source = await open_source(configured(registry.port))
-    assert type(await refusal_of(source.stat(blob(NAME, authorization=SECRET), client_only=True))) is expected
+    assert type(await refusal_of(source.stat(blob(NAME, authorization=SECRET)))) is expected
 
 
 @pytest.mark.parametrize("path", ["/layer?Signature=1", f"/v2/test/app/blobs/{DIGEST}?Signature=1", "/file"])
@@ -80,9 +80,9 @@ async def test_url_that_its_own_store_refuses_stays_refused(serve, source, path:
     ("of_login", "without_scope", "has_password", "expected"),
     [
         pytest.param(PAGE, PAGE, False, UpstreamBlocked, id="a firewall"),
-        pytest.param(PAGE, PAGE, True, UpstreamDenied, id="a password may have been checked"),
-        pytest.param(PAGE, response(200), False, UpstreamDenied, id="a private repository"),
-        pytest.param(DOCUMENT, DOCUMENT, False, UpstreamDenied, id="as ghcr.io"),
+        pytest.param(PAGE, PAGE, True, UpstreamBlocked, id="a firewall ignores the password"),
+        pytest.param(PAGE, response(200), False, LoginDenied, id="a private repository"),
+        pytest.param(DOCUMENT, DOCUMENT, False, LoginDenied, id="as ghcr.io"),
     ],
 )
 async def test_403_at_the_token_server(with_tokens, auth, of_login, without_scope, has_password, expected) -> None:
@@ -91,5 +91,23 @@ async def test_403_at_the_token_server(with_tokens, auth, of_login, without_scop
 
     registry = Registry(accepts=set())
     source, _, _ = await with_tokens(tokens, registry, auth if has_password else None)
-    refusal = await refusal_of(source.stat(blob(NAME)))
+    refusal = await refusal_of(source.stat(of_node(blob(NAME))))
     assert (type(refusal), refusal.challenge) == (expected, registry.challenge)
+
+
+@pytest.mark.parametrize(
+    ("of_image", "of_root", "expected"),
+    [
+        pytest.param(response(404), response(404), UpstreamDown, id="an ingress without its registry"),
+        pytest.param(response(404), response(200), ContentUnknown, id="a registry behind nginx"),
+        pytest.param(response(404), response(401), ContentUnknown, id="a private one"),
+        pytest.param(response(404, Content_Type="application/json"), response(404), ContentUnknown, id="a document"),
+    ],
+)
+async def test_404_at_the_registry(open_registry, of_image: bytes, of_root: bytes, expected: type[Exception]) -> None:
+    async def script(asked: Asked, wire: Wire) -> None:
+        await wire.send(of_root if asked.target == "/v2/" else of_image)
+
+    source, _ = await open_registry(script)
+    with pytest.raises(expected):
+        await source.manifest_stat(manifest(NAME))

@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 
 from app.content.digest import Digest
-from app.content.location import BlobInRegistry, FileAtUrl, ManifestInRegistry
+from app.content.location import BlobInRegistry, FileAtUrl
 from app.content.requester import Requester
 from app.upstream import redirects as locations
 from app.upstream.messages import Hop
@@ -68,7 +68,7 @@ OTHERS = [
     BlobInRegistry("reg.test", "team/other", DIGEST, "Basic a", requester=Requester.NODE),
     BlobInRegistry("other.test", "team/app", DIGEST, "Basic a", requester=Requester.NODE),
     BlobInRegistry("reg.test", "team/app", Digest.of(b"other"), "Basic a", requester=Requester.NODE),
-    ManifestInRegistry("reg.test", "team/app", DIGEST, "Basic a", requester=Requester.NODE),
+    BlobInRegistry("reg.test", "team/app", DIGEST, requester=Requester.NODE, as_node=True),
     FileAtUrl("http://reg.test/a", None, "Basic a", requester=Requester.NODE),
     FileAtUrl("http://reg.test/a", None, requester=Requester.NODE),
     FileAtUrl("https://reg.test/a", None, requester=Requester.NODE),

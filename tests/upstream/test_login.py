@@ -2,6 +2,7 @@
 
 import contextlib
 from collections.abc import Callable
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -11,7 +12,9 @@ from app.upstream.config import UpstreamConfig
 from tests.support.origin import always
 from tests.upstream.conversation import Asked, Wire, part, response, upstream
 from tests.upstream.reading import content, fetch, file
-from tests.upstream.registry import BLOB, Registry, TokenServer, basic, blob, configured, manifest, write_auths
+from tests.upstream.registry import BLOB, Registry, TokenServer, basic, blob, configured, manifest, of_node, write_auths
+
+OF_NODE = of_node(blob("example.local"))
 
 
 def entry(name: str) -> dict[str, str]:
@@ -35,8 +38,8 @@ async def test_next_entry_is_used_if_registry_refuses_first(open_source, config_
     registry = Registry(challenge='Basic realm="x"', accepts={basic("second")})
     async with upstream(registry) as store:
         source = await open_source(config_with(store.port, ENTRIES))
-        await source.stat(blob("example.local"))
-        await source.stat(blob("example.local"))
+        await source.stat(OF_NODE)
+        await source.stat(OF_NODE)
         assert [asked.authorization for asked in store.asked] == [
             *(None, basic("first"), basic("second")),
             basic("second"),
@@ -48,7 +51,7 @@ async def test_next_entry_is_used_if_token_server_refuses_first(open_source, con
     async with upstream(tokens) as server, upstream(registry) as store:
         registry.challenge = f'Bearer realm="{server.url}/token"'
         source = await open_source(config_with(store.port, ENTRIES))
-        assert (await source.stat(blob("example.local"))).size == len(BLOB)
+        assert (await source.stat(OF_NODE)).size == len(BLOB)
         assert [asked.authorization for asked in server.asked] == [basic("first"), basic("second")]
 
 
@@ -63,7 +66,7 @@ async def test_next_entry_is_used_if_first_lacks_permission(open_source, config_
 
     async with upstream(script) as store:
         source = await open_source(config_with(store.port, ENTRIES))
-        assert (await source.stat(blob("example.local"))).size == len(BLOB)
+        assert (await source.stat(OF_NODE)).size == len(BLOB)
 
 
 async def test_expired_password_is_replaced_without_challenge(open_source, config_with) -> None:
@@ -78,10 +81,10 @@ async def test_expired_password_is_replaced_without_challenge(open_source, confi
 
     async with upstream(script) as store:
         source = await open_source(config_with(store.port, {"example.local": "old"}))
-        await source.stat(blob("example.local"))
+        await source.stat(OF_NODE)
         config_with(store.port, {"example.local": "new"})
         accepted.append(basic("new"))
-        assert (await source.stat(blob("example.local"))).size == len(BLOB)
+        assert (await source.stat(OF_NODE)).size == len(BLOB)
 
 
 async def test_token_is_kept_after_403_for_one_image(open_source, config_with) -> None:
@@ -96,10 +99,10 @@ async def test_token_is_kept_after_403_for_one_image(open_source, config_with) -
 
     async with upstream(tokens) as server, upstream(script) as store:
         source = await open_source(config_with(store.port, {}))
-        await source.stat(blob("example.local"))
+        await source.stat(OF_NODE)
         with pytest.raises(UpstreamDenied):
-            await source.manifest(manifest("example.local"))
-        await source.stat(blob("example.local"))
+            await source.manifest(of_node(manifest("example.local")))
+        await source.stat(OF_NODE)
         assert len(server.asked) == 1
 
 
@@ -107,7 +110,7 @@ async def test_entry_of_host_precedes_entry_of_registry_name(open_source, config
     registry = Registry(challenge="Basic", accepts={basic("mirror")})
     async with upstream(registry) as store:
         source = await open_source(config_with(store.port, {"example.local": "public", store.netloc: "mirror"}))
-        await source.stat(blob("example.local"))
+        await source.stat(OF_NODE)
         assert [asked.authorization for asked in store.asked] == [None, basic("mirror")]
 
 
@@ -133,7 +136,7 @@ async def test_login_at_redirect_target(open_source, config_with, challenge: str
 
         async with upstream(redirect) as origin:
             source = await open_source(config_with(origin.port, {origin.netloc: "origin", store.netloc: "target"}))
-            what = blob("example.local")
+            what = OF_NODE
             stat = await source.stat(what)
             assert await fetch(source, content(what, stat.size, stat.validator), 5, 9) == BLOB[5:9]
             assert {asked.authorization for asked in origin.asked} <= {None, basic("origin")}
@@ -173,12 +176,11 @@ async def test_node_logs_in_after_a_redirect_only_for_pulls(
 
     async with upstream(target) as store, upstream(always(response(307, Location=f"{store.url}{path}"))) as origin:
         source = await open_source(config_with(origin.port, {store.netloc: "target"}))
-        what = file(f"{origin.url}/x") if kind == "file" else blob("example.local")
+        what = file(f"{origin.url}/x") if kind == "file" else replace(OF_NODE, as_node=kind == "blob")
         with contextlib.nullcontext() if logs_in else pytest.raises(UpstreamDenied):
-            await source.stat(what, client_only=kind.endswith("alone"))
-        if not kind.endswith("alone"):
-            with contextlib.suppress(UpstreamDenied):
-                await fetch(source, content(what, len(BLOB), None), 5, 9)
+            await source.stat(what)
+        with contextlib.suppress(UpstreamDenied):
+            await fetch(source, content(what, len(BLOB), None), 5, 9)
         assert (basic("target") in {asked.authorization for asked in store.asked}) is logs_in
 
 
@@ -198,4 +200,4 @@ async def test_redirect_to_login_page(open_source, config_with) -> None:
 
     async with upstream(script) as store:
         source = await open_source(config_with(store.port, {"example.local": "me"}))
-        assert (await source.stat(blob("example.local"))).size == len(BLOB)
+        assert (await source.stat(OF_NODE)).size == len(BLOB)

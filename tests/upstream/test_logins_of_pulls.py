@@ -1,8 +1,6 @@
 """Each pull logs in once, with a new token, and only after containerd has had the chance to send its secret."""
 
-from contextlib import suppress
 from dataclasses import replace
-from functools import partial
 
 import pytest
 
@@ -11,7 +9,7 @@ from app.content.pull_token import PullToken
 from app.errors import LoginWanted, PeerdError, UpstreamDenied, UpstreamDown
 from app.upstream.lookup_progress import LookupProgress, follow
 from tests.support.ports import free_port
-from tests.upstream.conversation import Asked, Wire, response
+from tests.upstream.conversation import response
 from tests.upstream.registry import BLOB, Registry, TokenServer, basic, blob, manifest
 
 NAME, SECRET = "example.local", basic("pod")
@@ -33,8 +31,8 @@ async def test_each_pull_gets_one_new_token(with_tokens, secret: str | None) -> 
     source, store, _ = await with_tokens(TokenServer(accepts=secret), Registry(accepts=TOKENS))
     for nonce in range(2):
         authorization = secret and pull_token(nonce)
-        await source.manifest_stat(beginning(authorization), client_only=True)
-        await source.stat(blob(NAME, authorization=authorization), client_only=True)
+        await source.manifest_stat(beginning(authorization))
+        await source.stat(blob(NAME, authorization=authorization))
     assert [one.authorization for one in store.asked] == [None, *["Bearer token-1"] * 2, *["Bearer token-2"] * 2]
 
 
@@ -42,8 +40,8 @@ async def test_pull_gets_no_denial_from_memory(with_tokens) -> None:
     registry = Registry(accepts={"Bearer token-2"})
     source, _, _ = await with_tokens(TokenServer(), registry)
     with pytest.raises(UpstreamDenied):
-        await source.manifest_stat(beginning(), client_only=True)
-    await source.manifest_stat(beginning(), client_only=True)
+        await source.manifest_stat(beginning())
+    await source.manifest_stat(beginning())
 
 
 async def test_pull_that_needs_no_login_gets_no_denial_of_a_layer_from_memory(with_tokens) -> None:
@@ -51,16 +49,16 @@ async def test_pull_that_needs_no_login_gets_no_denial_of_a_layer_from_memory(wi
     source, _, _ = await with_tokens(TokenServer(), registry)
     registry.challenge = 'Basic realm="registry"'
     with pytest.raises(UpstreamDenied):
-        await source.stat(blob(NAME), client_only=True)
+        await source.stat(blob(NAME))
     registry.accepts = None
-    await source.manifest_stat(BEFORE_LOGIN, client_only=True)
-    assert (await source.stat(blob(NAME), client_only=True)).size == len(BLOB)
+    await source.manifest_stat(BEFORE_LOGIN)
+    assert (await source.stat(blob(NAME))).size == len(BLOB)
 
 
 async def test_challenge_is_remembered_for_a_minute(with_tokens, time) -> None:
     source, store, _ = await with_tokens(TokenServer(), Registry(accepts=TOKENS))
     for pause in (59, 2, 0):
-        await source.manifest_stat(beginning(), client_only=True)
+        await source.manifest_stat(beginning())
         time.now += pause
     expected = [None, "Bearer token-1", "Bearer token-2", None, "Bearer token-3"]
     assert [one.authorization for one in store.asked] == expected
@@ -72,7 +70,7 @@ async def test_remembered_challenge_is_no_sign_of_life(with_tokens, time) -> Non
     follow(progress := LookupProgress(time))
     for _ in range(2):
         with pytest.raises(LoginWanted):
-            await source.manifest_stat(BEFORE_LOGIN, client_only=True)
+            await source.manifest_stat(BEFORE_LOGIN)
         time.now += 10
     assert progress.responded_at == 0
 
@@ -82,15 +80,15 @@ async def test_challenge_is_forgotten_if_its_token_server_is_down(with_tokens) -
     source, _, _ = await with_tokens(TokenServer(), registry)
     working, registry.challenge = registry.challenge, f'Bearer realm="http://127.0.0.1:{free_port()}/token"'
     with pytest.raises(UpstreamDown):
-        await source.manifest_stat(beginning(), client_only=True)
+        await source.manifest_stat(beginning())
     registry.challenge = working
-    await source.manifest_stat(beginning(), client_only=True)
+    await source.manifest_stat(beginning())
 
 
 async def test_challenge_of_one_repository_is_not_used_for_another(with_tokens) -> None:
     source, store, _ = await with_tokens(TokenServer(), Registry(accepts=TOKENS))
     for repository in ("one", "other"):
-        await source.manifest_stat(replace(beginning(), repository=repository), client_only=True)
+        await source.manifest_stat(replace(beginning(), repository=repository))
     assert [one.authorization for one in store.asked] == [None, "Bearer token-1", None, "Bearer token-2"]
 
 
@@ -99,10 +97,10 @@ async def test_challenge_for_a_password_is_not_remembered(open_registry) -> None
     registry = Registry('Basic realm="x"', accepts={SECRET})
     source, _ = await open_registry(registry)
     with pytest.raises(UpstreamDenied) as denial:
-        await source.manifest_stat(BEFORE_LOGIN, client_only=True)
+        await source.manifest_stat(BEFORE_LOGIN)
     assert not isinstance(denial.value, LoginWanted)
     registry.accepts = None
-    await source.manifest_stat(BEFORE_LOGIN, client_only=True)
+    await source.manifest_stat(BEFORE_LOGIN)
 
 
 async def test_containerd_is_asked_for_its_secret_before_any_token_is_used(with_tokens) -> None:
@@ -110,9 +108,9 @@ async def test_containerd_is_asked_for_its_secret_before_any_token_is_used(with_
     source, store, server = await with_tokens(TokenServer(), registry)
     for _ in range(2):
         with pytest.raises(LoginWanted) as wanted:
-            await source.manifest_stat(BEFORE_LOGIN, client_only=True)
+            await source.manifest_stat(BEFORE_LOGIN)
         assert wanted.value.challenge == registry.challenge
-        await source.manifest_stat(beginning(), client_only=True)
+        await source.manifest_stat(beginning())
     assert [one.authorization for one in store.asked] == [None, "Bearer token-1", "Bearer token-2"]
     assert len(server.asked) == 2
 
@@ -130,56 +128,38 @@ async def test_second_pull_token_of_a_pull_takes_over_its_login(
 ) -> None:
     tokens = TokenServer(accepts=SECRET)
     source, store, _ = await with_tokens(tokens, Registry(accepts=TOKENS))
-    await source.manifest_stat(beginning(pull_token(1)), client_only=True)
+    await source.manifest_stat(beginning(pull_token(1)))
     tokens.accepts = secret
     time.now += seconds
-    await source.stat(blob(NAME, authorization=pull_token(2, secret)), client_only=True)
+    await source.stat(blob(NAME, authorization=pull_token(2, secret)))
     assert store.asked[-1].authorization == f"Bearer {token}"
 
 
 async def test_login_is_not_taken_over_after_its_secret_was_denied(with_tokens) -> None:
     tokens = TokenServer(accepts=SECRET)
     source, _, _ = await with_tokens(tokens, Registry(accepts=TOKENS))
-    await source.manifest_stat(beginning(pull_token(1)), client_only=True)
+    await source.manifest_stat(beginning(pull_token(1)))
     tokens.accepts = basic("pod", "rotated")
     with pytest.raises(UpstreamDenied):
-        await source.manifest_stat(beginning(pull_token(2)), client_only=True)
+        await source.manifest_stat(beginning(pull_token(2)))
     with pytest.raises(UpstreamDenied):
-        await source.stat(blob(NAME, authorization=pull_token(3)), client_only=True)
+        await source.stat(blob(NAME, authorization=pull_token(3)))
 
 
 async def test_login_that_is_taken_over_keeps_its_age(with_tokens, time) -> None:
     """Otherwise its verdict could end a denial that came in between."""
     source, _, _ = await with_tokens(TokenServer(accepts=SECRET), Registry(accepts=TOKENS))
-    await source.manifest_stat(beginning(pull_token(1)), client_only=True)
+    await source.manifest_stat(beginning(pull_token(1)))
     time.now += 8
-    state = await source.login_state(blob(NAME, authorization=pull_token(2)), client_only=True)
-    assert state.age_seconds == pytest.approx(8)
+    assert await source.login_age_seconds(blob(NAME, authorization=pull_token(2))) == pytest.approx(8)
 
 
-@pytest.mark.parametrize(("status", "has_failed"), [(429, True), (500, True), (401, False)])
-async def test_failed_login_is_remembered_for_its_account_until_one_succeeds(
-    with_tokens, time, status: int, *, has_failed: bool
-) -> None:
-    tokens = TokenServer(accepts=SECRET, answer=response(status))
-    source, _, _ = await with_tokens(tokens, Registry(accepts=TOKENS))
-    state_of = partial(source.login_state, client_only=True)
+@pytest.mark.parametrize("status", [401, 429, 503])
+async def test_failed_login_of_a_new_pull_leaves_the_token_of_a_running_one(with_tokens, status: int) -> None:
+    tokens = TokenServer()
+    source, _, _ = await with_tokens(tokens, Registry(accepts={"Bearer token-1"}))
+    await source.manifest_stat(beginning())
+    tokens.answer = response(status)
     with pytest.raises(PeerdError):
-        await source.manifest_stat(beginning(pull_token(1)), client_only=True)
-    assert (await state_of(beginning(pull_token(2)))).has_failed == has_failed
-    assert not (await state_of(beginning(pull_token(2, basic("other"))))).has_failed
-    tokens.answer, tokens.asked = None, []
-    time.now += 60
-    await source.manifest_stat(beginning(pull_token(3)), client_only=True)
-    assert not (await state_of(beginning(pull_token(4)))).has_failed
-
-
-@pytest.mark.parametrize(("status", "has_failed"), [(429, True), (500, False)])
-async def test_registry_without_tokens_fails_a_login_with_429(open_registry, status: int, *, has_failed: bool) -> None:
-    async def registry(asked: Asked, wire: Wire) -> None:
-        await wire.send(response(status if asked.authorization else 401, WWW_Authenticate='Basic realm="x"'))
-
-    source, _ = await open_registry(registry)
-    with suppress(PeerdError):
-        await source.manifest_stat(beginning(pull_token(1)), client_only=True)
-    assert (await source.login_state(beginning(pull_token(2)), client_only=True)).has_failed == has_failed
+        await source.manifest_stat(beginning())
+    assert (await source.stat(blob(NAME))).size == len(BLOB)

@@ -114,8 +114,9 @@ async def hosts(open_source, tmp_path: Path) -> AsyncIterator[Hosts]:
 
 
 async def pull(source: UpstreamSource, authorization: str | None = None) -> None:
-    location = blob(NAME, authorization=authorization)
-    await source.manifest_stat(manifest(NAME, authorization=authorization))
+    """Without `authorization`, pull with the node credential."""
+    location = replace(blob(NAME, authorization=authorization), as_node=authorization is None)
+    await source.manifest_stat(replace(manifest(NAME, authorization=authorization), as_node=location.as_node))
     assert (await source.stat(location)).size == len(BLOB)
     assert await fetch(source, content(location, len(BLOB)), 1, 9) == BLOB[1:9]
 
@@ -165,21 +166,8 @@ async def test_refusal_does_not_wait_for_a_busy_cache(hosts: Hosts, status: int)
     assert len(hosts.cache.asked) == 1
 
 
-@pytest.mark.parametrize(("status", "is_old"), [(401, True), (403, False)], ids=["repeated", "asked again"])
-async def test_refusal_is_as_old_as_the_newest_of_all_hosts(hosts: Hosts, status: int, is_old: bool) -> None:
-    now = [0.0]
-    hosts.scripts |= {"cache": always(response(401)), "registry": always(response(status))}
-    source = await hosts.open(retries=RetryPolicy(clock=lambda: now[0]))
-    dates = []
-    for now[0] in (0.0, 1.0):
-        with pytest.raises(UpstreamDenied) as refused:
-            await source.manifest(manifest(NAME))
-        dates.append(refused.value.response_date)
-    assert [one and one.age_seconds >= 1.0 for one in dates] == [None, is_old or None]
-
-
 async def test_busy_cache_is_waited_for_if_no_other_host_helps(hosts: Hosts) -> None:
-    hosts.scripts |= {"cache": in_turn(*[always(response(503))] * 2, Registry()), "registry": always(response(404))}
+    hosts.scripts |= {"cache": in_turn(*[always(response(503))] * 2, Registry()), "registry": failing(500)}
     assert (await (await hosts.open()).stat(blob(NAME))).size == len(BLOB)
 
 
@@ -191,7 +179,7 @@ async def test_dead_cache_is_skipped_and_asked_again(hosts: Hosts, *, is_needed:
     assert len(hosts.cache.asked) == 1
     hosts.scripts["cache"] = Registry()
     if is_needed:
-        hosts.scripts["registry"] = always(response(404))
+        hosts.scripts["registry"] = failing(500)
     else:
         now[0] += 31
     await pull(source)
@@ -303,7 +291,7 @@ async def test_headers_are_credentials_of_the_node(hosts: Hosts, tmp_path: Path)
     await pull(source)
     assert await source.node_secret(blob(NAME)) is not None
     with pytest.raises(UpstreamDenied):
-        await source.stat(blob(NAME), client_only=True)
+        await source.stat(blob(NAME))
     assert not hosts.registry.asked
 
 
@@ -317,7 +305,7 @@ async def test_headers_go_to_no_other_host(hosts: Hosts, tmp_path: Path) -> None
 
 @pytest.mark.parametrize(
     ("cache", "registry", "error"),
-    [(404, 404, ContentUnknown), (404, 500, UpstreamDown), (500, 404, UpstreamDown), (500, 403, UpstreamDenied)],
+    [(404, 404, ContentUnknown), (404, 500, UpstreamDown), (500, 404, ContentUnknown), (500, 403, UpstreamDenied)],
 )
 async def test_error_of_two_hosts(hosts: Hosts, cache: int, registry: int, error: type[Exception]) -> None:
     hosts.scripts |= {"cache": failing(cache), "registry": failing(registry)}

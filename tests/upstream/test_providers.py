@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from app.errors import NodeNotLoggedIn, UpstreamDenied
+from app.errors import LoginDenied, NodeNotLoggedIn, UpstreamDenied
 from app.upstream.auth.credentials import Credential
 from app.upstream.auth.provider_protocol import PluginResponse, credentials_for, matches
 from app.upstream.auth.providers import (
@@ -22,7 +22,7 @@ from app.upstream.auth.providers import (
 from tests.support.providers import API_VERSION, Plugin, configuration, entry, response
 from tests.support.waiting import until
 from tests.upstream.reading import VirtualTime
-from tests.upstream.registry import BLOB, Registry, TokenServer, basic, blob, configured
+from tests.upstream.registry import BLOB, Registry, TokenServer, basic, blob, configured, of_node
 
 IMAGE = ["example.local/test/app"]
 PASSWORDS = {"*.local": "password"}
@@ -236,7 +236,7 @@ class TestLogins:
         server = await serve(Registry(CHALLENGE, None if is_public else set()))
         source = await open_source(plugin.added_to(configured(server.port)))
         with nullcontext() if is_public else pytest.raises(NodeNotLoggedIn):
-            await source.stat(blob("example.local"))
+            await source.stat(of_node(blob("example.local")))
         await source.renew_login(blob("example.local"))
         faults = [one.partition(":")[0] for one in source.providers.faults()]
         assert faults == ([] if is_public else ["no password for example.local"])
@@ -248,14 +248,14 @@ class TestLogins:
         source = await open_source(plugin.added_to(configured(server.port)))
         for repository in ("test/app", "test/other"):
             with pytest.raises(NodeNotLoggedIn) as refusal:
-                await source.stat(blob("example.local", repository))
+                await source.stat(of_node(blob("example.local", repository)))
             assert refusal.value.status == 401
         assert (await source.stat(blob("example.local", authorization=basic("pod")))).size == len(BLOB)
         assert not list(source.providers.faults())
 
         await asyncio.to_thread(output.write_text, response(PASSWORDS, cacheKeyType="Image"))
         await source.renew_login(blob("example.local"))
-        assert (await source.stat(blob("example.local"))).size == len(BLOB)
+        assert (await source.stat(of_node(blob("example.local")))).size == len(BLOB)
         assert len(plugin.requests()) == 1
 
     async def test_only_a_current_password_can_be_refused(
@@ -265,10 +265,10 @@ class TestLogins:
         server = await serve(Registry(CHALLENGE, set()))
         source = await open_source(plugin.added_to(configured(server.port)))
         await source.renew_login(blob("example.local"))
-        for kind in (UpstreamDenied, NodeNotLoggedIn):
+        for kind in (LoginDenied, NodeNotLoggedIn):
             server.asked.clear()
             with pytest.raises(UpstreamDenied) as refusal:
-                await source.stat(blob("example.local"))
+                await source.stat(of_node(blob("example.local")))
             assert (refusal.type, server.asked[-1].authorization) == (kind, basic("me"))
             time.now += CURRENT_SECONDS_MIN
 
@@ -277,10 +277,10 @@ class TestLogins:
     ) -> None:
         plugin.runs("exit 1")
         server = await serve(Registry(CHALLENGE, set()))
-        for file, kind in ((None, NodeNotLoggedIn), (auth, UpstreamDenied)):
+        for file, kind in ((None, NodeNotLoggedIn), (auth, LoginDenied)):
             source = await open_source(plugin.added_to(configured(server.port, file)))
             with pytest.raises(UpstreamDenied) as refusal:
-                await source.stat(blob("example.local"))
+                await source.stat(of_node(blob("example.local")))
             assert refusal.type is kind
             assert await source.can_log_in(blob("example.local")) is bool(file)
 
@@ -292,7 +292,7 @@ class TestLogins:
         server = await serve(Registry(f'Bearer realm="{tokens.url}/token"', {"Bearer token-2"}))
         source = await open_source(plugin.added_to(configured(server.port, auth)))
         await source.renew_login(blob("example.local"))
-        assert (await source.stat(blob("example.local"))).size == len(BLOB)
+        assert (await source.stat(of_node(blob("example.local")))).size == len(BLOB)
         with pytest.raises(UpstreamDenied):
-            await source.stat(blob("example.local"), client_only=True)
+            await source.stat(blob("example.local"))
         assert [one.authorization for one in tokens.asked] == [basic("me"), basic("cloud"), None]

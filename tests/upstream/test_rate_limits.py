@@ -8,7 +8,7 @@ from time import time as seconds_since_epoch
 
 import pytest
 
-from app.errors import ContentUnknown, UpstreamUnavailable, UpstreamUntrusted
+from app.errors import UpstreamUnavailable, UpstreamUntrusted
 from app.upstream.retry import RetryPolicy
 from app.upstream.source import UpstreamSource
 from tests.support.origin import always
@@ -68,19 +68,6 @@ async def test_untrusted_certificate_fails_immediately_and_is_logged_once(
     (line,) = [record.getMessage() for record in caplog.records if record.levelno >= logging.WARNING]
     assert store.netloc in line
     assert "--upstream-ca" in line
-
-
-async def test_404_is_remembered_briefly(source: UpstreamSource, time: VirtualTime) -> None:
-    async with upstream(in_turn(*[always(response(404))] * 2, honest)) as store:
-        for _ in range(20):
-            with pytest.raises(ContentUnknown):
-                await source.stat(file(f"{store.url}/x"))
-        assert len(store.asked) == 1
-        with pytest.raises(ContentUnknown):
-            await source.stat(file(f"{store.url}/x", authorization="Bearer of another client"))
-        assert len(store.asked) == 2
-        time.now += 3
-        assert (await source.stat(file(f"{store.url}/x"))).size == 256
 
 
 async def test_429_for_manifests_does_not_stop_blobs_or_other_accounts(source: UpstreamSource) -> None:

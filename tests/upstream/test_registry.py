@@ -103,7 +103,7 @@ async def test_sha512_digest_is_computed_without_head(open_registry) -> None:
 @pytest.mark.parametrize(
     ("answer", "error"),
     [
-        pytest.param(response(404), ContentUnknown, id="404"),
+        pytest.param(response(404, Content_Type="application/json"), ContentUnknown, id="404"),
         pytest.param(response(401), UpstreamDenied, id="401"),
         pytest.param(response(403), UpstreamDenied, id="403"),
         pytest.param(response(400), UpstreamDenied, id="400"),

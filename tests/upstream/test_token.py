@@ -1,20 +1,19 @@
 import asyncio
 import gc
-from dataclasses import replace
 from pathlib import Path
 from time import sleep
 
 import pytest
 
-from app.content import location
-from app.errors import UpstreamDenied, UpstreamForbidden, UpstreamUnavailable
+from app.errors import ContentUnknown, UpstreamDenied, UpstreamDown, UpstreamForbidden, UpstreamUnavailable
 from app.upstream.auth.credentials import Credential, CredentialFile
 from app.upstream.auth.token import Login
 from app.upstream.config import UpstreamConfig
+from tests.support.origin import always
 from tests.support.trap import FORBIDDEN_HOST, trap
-from tests.upstream.conversation import Asked, Wire, response, upstream
+from tests.upstream.conversation import Asked, Wire, in_turn, response, upstream
 from tests.upstream.reading import content, fetch
-from tests.upstream.registry import BLOB, Registry, TokenServer, basic, blob, configured, manifest, write_auths
+from tests.upstream.registry import BLOB, Registry, TokenServer, basic, blob, configured, manifest, of_node, write_auths
 
 ME = basic("me")
 BOB = basic("bob", "secret")
@@ -52,9 +51,9 @@ async def test_node_shares_its_token_with_clients_only_if_anonymous(
 ) -> None:
     tokens, registry = TokenServer(ME if has_password else None), Registry(accepts={"Bearer token-1", "Bearer token-2"})
     source, _, server = await with_tokens(tokens, registry, auth if has_password else None)
-    await source.stat(blob("example.local"))
+    await source.stat(of_node(blob("example.local")))
     tokens.accepts = None
-    await source.stat(blob("example.local"), client_only=True)
+    await source.stat(blob("example.local"))
     assert [asked.authorization for asked in server.asked] == ([ME, None] if has_password else [None])
 
 
@@ -123,22 +122,22 @@ async def test_expiry_of_token(
 
 async def test_credential_of_node_is_sent_only_to_token_server(with_tokens, auth: Path) -> None:
     source, store, server = await with_tokens(TokenServer(accepts=ME), Registry(accepts={"Bearer token-1"}), auth)
-    assert (await source.stat(blob("example.local"))).size == len(BLOB)
+    assert (await source.stat(of_node(blob("example.local")))).size == len(BLOB)
     assert [asked.authorization for asked in server.asked] == [ME]
     assert [asked.authorization for asked in store.asked] == [None, "Bearer token-1"]
 
 
 async def test_basic_login(open_registry, auth: Path) -> None:
     source, store = await open_registry(Registry(challenge='Basic realm="x"', accepts={ME}), auth)
-    await source.stat(blob("example.local"))
-    await source.stat(blob("example.local"))
+    await source.stat(of_node(blob("example.local")))
+    await source.stat(of_node(blob("example.local")))
     assert [asked.authorization for asked in store.asked] == [None, ME, ME]
 
 
 async def test_refused_password_is_sent_once(open_registry, auth: Path) -> None:
     source, store = await open_registry(Registry(challenge='Basic realm="x"', accepts=set()), auth)
     with pytest.raises(UpstreamDenied):
-        await source.stat(blob("example.local"))
+        await source.stat(of_node(blob("example.local")))
     assert [asked.authorization for asked in store.asked] == [None, ME]
 
 
@@ -154,7 +153,7 @@ async def test_identity_token_is_exchanged(with_tokens, tmp_path: Path) -> None:
     path = write_auths(tmp_path, {"example.local": {"identitytoken": "IDENTITY"}})
     tokens, registry = TokenServer(), Registry(accepts={"Bearer token-1"})
     source, _, server = await with_tokens(tokens, registry, path, parameters=',service="s"')
-    await source.stat(blob("example.local"))
+    await source.stat(of_node(blob("example.local")))
     asked = server.asked[0]
     assert (asked.method, asked.target, asked.authorization) == ("POST", "/token", None)
     assert sorted(asked.body.decode().split("&")) == [
@@ -166,34 +165,6 @@ async def test_identity_token_is_exchanged(with_tokens, tmp_path: Path) -> None:
     ]
 
 
-@pytest.mark.parametrize("entry", [{"identitytoken": "EXPIRED"}, {"username": "me", "password": "EXPIRED"}], ids=str)
-@pytest.mark.parametrize("status", [400, 401, 403, 404])
-async def test_public_image_with_expired_credential(with_tokens, tmp_path: Path, entry: dict, status: int) -> None:
-    path = write_auths(tmp_path, {"example.local": entry})
-
-    async def tokens(asked: Asked, wire: Wire) -> None:
-        is_anonymous = asked.method == "GET" and asked.authorization is None
-        await wire.send(response(200, b'{"token": "public"}') if is_anonymous else response(status, b"{}"))
-
-    registry = Registry(accepts={"Bearer public"})
-    source, _, _ = await with_tokens(tokens, registry, path)
-    assert (await source.stat(blob("example.local"))).size == len(BLOB)
-
-
-@pytest.mark.parametrize("status", [429, 502])
-@pytest.mark.parametrize("has_token", [False, True], ids=["login is denied", "token is denied"])
-async def test_failed_anonymous_attempt_does_not_hide_the_denial_of_the_node(
-    with_tokens, auth: Path, status: int, has_token: bool
-) -> None:
-    async def tokens(asked: Asked, wire: Wire) -> None:
-        of_node = response(200, b'{"token": "revoked"}') if has_token else response(401, b"{}")
-        await wire.send(of_node if asked.authorization else response(status, b"{}"))
-
-    source, _, _ = await with_tokens(tokens, Registry(accepts=set()), auth)
-    with pytest.raises(UpstreamDenied, match="denies the node credential"):
-        await source.manifest_stat(replace(manifest("example.local"), login=location.Login(is_new=True)))
-
-
 async def test_mirror_does_not_get_password_for_original_registry(open_source, tmp_path: Path) -> None:
     registry = Registry(challenge='Basic realm="x"', accepts=set())
     async with upstream(registry) as mirror:
@@ -201,7 +172,7 @@ async def test_mirror_does_not_get_password_for_original_registry(open_source, t
         path = write_auths(tmp_path, auths)
         source = await open_source(UpstreamConfig(registries={"docker.io": mirror.url}, auth_file=path))
         with pytest.raises(UpstreamDenied):
-            await source.stat(blob("docker.io"))
+            await source.stat(of_node(blob("docker.io")))
         assert [asked.authorization for asked in mirror.asked] == [None, ME]
 
 
@@ -218,7 +189,7 @@ async def test_slow_credential_helper_leaves_threads_for_dns(
 
     monkeypatch.setattr(CredentialFile, "find", find)
     source, _ = await open_registry(Registry(challenge='Basic realm="x"', accepts=set()), auth)
-    stats = (source.stat(blob("example.local", f"test/app{number}")) for number in range(10))
+    stats = (source.stat(of_node(blob("example.local", f"test/app{number}"))) for number in range(10))
     assert all(isinstance(one, UpstreamDenied) for one in await asyncio.gather(*stats, return_exceptions=True))
     assert 0 < max(running) < 4
 
@@ -229,10 +200,10 @@ async def test_refresh_token_as_password(with_tokens, tmp_path: Path) -> None:
     path = write_auths(tmp_path, {"example.local": {"username": user, "password": "REFRESH"}})
     tokens, registry = TokenServer(accepts=basic(user, "REFRESH")), Registry(accepts={"Bearer token-1"})
     source, _, _ = await with_tokens(tokens, registry, path, parameters=',service="s"')
-    assert (await source.stat(blob("example.local"))).size == len(BLOB)
+    assert (await source.stat(of_node(blob("example.local")))).size == len(BLOB)
 
 
-async def test_credential_of_client_is_tried_first(open_registry, auth: Path) -> None:
+async def test_credential_of_client_is_sent_at_once(open_registry, auth: Path) -> None:
     source, store = await open_registry(Registry(challenge='Basic realm="x"', accepts={ME, BOB}), auth)
     await source.stat(blob("example.local", authorization=BOB))
     assert [asked.authorization for asked in store.asked] == [BOB]
@@ -246,21 +217,56 @@ async def test_password_of_client_gets_separate_token(with_tokens, auth: Path) -
     assert [asked.authorization for asked in server.asked] == [BOB]
     assert [asked.authorization for asked in store.asked] == [BOB, "Bearer token-1", "Bearer token-1"]
     tokens.accepts = ME
-    await source.stat(blob("example.local"))
-    assert [asked.authorization for asked in server.asked] == [BOB, ME]
-
-
-async def test_credential_of_node_is_used_if_client_is_refused(with_tokens, auth: Path) -> None:
-    source, _, server = await with_tokens(TokenServer(accepts=ME), Registry(accepts={"Bearer token-2"}), auth)
-    assert (await source.stat(blob("example.local", authorization=BOB))).size == len(BLOB)
+    await source.stat(of_node(blob("example.local")))
     assert [asked.authorization for asked in server.asked] == [BOB, ME]
 
 
 async def test_bearer_token_of_client_is_not_sent_to_token_server(with_tokens) -> None:
-    source, store, server = await with_tokens(TokenServer(), Registry(accepts={"Bearer token-2"}))
-    await source.stat(blob("example.local", authorization="Bearer OWN"))
-    assert store.asked[0].authorization == "Bearer OWN"
-    assert [asked.authorization for asked in server.asked] == [None, None]
+    source, store, server = await with_tokens(TokenServer(), Registry(accepts={"Bearer token-1"}))
+    with pytest.raises(UpstreamDenied):
+        await source.stat(blob("example.local", authorization="Bearer OWN"))
+    assert ([asked.authorization for asked in store.asked], server.asked) == (["Bearer OWN"], [])
+
+
+@pytest.mark.parametrize("status", [401, 403, 404])
+async def test_no_refusal_is_remembered(open_registry, status: int) -> None:
+    source, _ = await open_registry(in_turn(always(response(status, Content_Type="application/json")), Registry()))
+    with pytest.raises((UpstreamDenied, ContentUnknown)):
+        await source.stat(blob("example.local"))
+    assert (await source.stat(blob("example.local"))).size == len(BLOB)
+
+
+@pytest.mark.parametrize(
+    "answer",
+    [
+        pytest.param(response(503), id="503"),
+        pytest.param(response(200, b"<html>", Content_Type="text/html"), id="a maintenance page"),
+        pytest.param(response(404, b"404 page not found", Content_Type="text/plain"), id="an ingress's 404"),
+    ],
+)
+async def test_login_without_a_verdict_is_an_outage(with_tokens, answer: bytes) -> None:
+    source, _, _ = await with_tokens(TokenServer(answer=answer), Registry(accepts=set()))
+    with pytest.raises(UpstreamDown):
+        await source.stat(blob("example.local", authorization=BOB))
+
+
+@pytest.mark.parametrize(
+    ("without_scope", "is_rejected"),
+    [
+        pytest.param(response(401), True, id="a deleted account"),
+        pytest.param(response(200, b'{"token": "token-1"}'), False, id="only this repository"),
+        pytest.param(response(403, Content_Type="application/json"), False, id="a scope is required"),
+        pytest.param(response(429), False, id="no verdict"),
+    ],
+)
+async def test_password_is_rejected_only_by_401_to_a_login_without_scope(
+    with_tokens, without_scope: bytes, is_rejected: bool
+) -> None:
+    async def tokens(asked: Asked, wire: Wire) -> None:
+        await wire.send(response(401) if "scope=" in asked.target else without_scope)
+
+    source, _, _ = await with_tokens(tokens, Registry(accepts={"Bearer token-1"}))
+    assert await source.rejects_password(blob("example.local", authorization=BOB)) is is_rejected
 
 
 @pytest.mark.parametrize(
@@ -287,25 +293,7 @@ async def test_invalid_responses_of_token_server(with_tokens, answer: bytes) -> 
 async def test_token_server_refuses(with_tokens, auth: Path) -> None:
     source, _, _ = await with_tokens(TokenServer(accepts="nobody"), Registry(accepts=set()), auth)
     with pytest.raises(UpstreamDenied):
-        await source.manifest(manifest("example.local"))
-
-
-@pytest.mark.parametrize("status", [401, 403])
-async def test_refusal_of_token_server_is_remembered_for_other_layers(with_tokens, status: int) -> None:
-    """ghcr.io answers 403. containerd sends the first request for each layer without a credential."""
-    source, store, server = await with_tokens(TokenServer(answer=response(status)), Registry(accepts=set()))
-    for reference in ("v1", "v2", "v3"):
-        with pytest.raises(UpstreamDenied):
-            await source.manifest_stat(manifest("example.local", reference))
-    assert (len(store.asked), len(server.asked)) == (1, 1)
-
-
-async def test_remembered_denial_does_not_name_another_clients_tag(with_tokens) -> None:
-    source, _, _ = await with_tokens(TokenServer(), Registry(accepts=set()))
-    for reference in ("private-tag", "v2"):
-        with pytest.raises(UpstreamDenied) as denial:
-            await source.manifest_stat(manifest("example.local", reference))
-    assert "private-tag" not in str(denial.value)
+        await source.manifest(of_node(manifest("example.local")))
 
 
 @pytest.mark.parametrize(
@@ -324,7 +312,7 @@ async def test_forbidden_realms(open_source, auth: Path, realm: str) -> None:
         with trap() as port:
             registry.challenge = f'Bearer realm="{realm.format(port=port)}"'
             with pytest.raises(UpstreamForbidden):
-                await source.stat(blob("example.local"))
+                await source.stat(of_node(blob("example.local")))
         assert len(refused) == 1
 
 
@@ -332,7 +320,7 @@ async def test_errors_and_logs_contain_no_token(with_tokens, auth: Path, caplog:
     caplog.set_level(0)
     source, _, _ = await with_tokens(TokenServer(accepts=ME), Registry(accepts=set()), auth)
     with pytest.raises(UpstreamDenied) as refusal:
-        await source.stat(blob("example.local"))
+        await source.stat(of_node(blob("example.local")))
     output = f"{refusal.value!r} {caplog.text}"
     assert "token-" not in output
     assert ME.removeprefix("Basic ") not in output

@@ -4,19 +4,30 @@ A keeper runs such a dry run to find out which clients could get its copy; see `
 keeper's own facts. If one is missing, it first stores what the peers know, so the result holds when they are gone.
 """
 
-from collections.abc import Awaitable, Callable, Hashable
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Any, Final
 
 from app.access.checks.authorizer import Authorizer
 from app.access.checks.fallbacks import Fallbacks
-from app.access.outages import ALONE, FindFallback, NoUsableResponse, OutageDetector, PullStep
+from app.access.outages import FindFallback, NoUsableResponse, OutageDetector, Waiter
+from app.access.records.local import PUBLIC_MS
 from app.access.records.peers import Question
 from app.access.records.principals import PROVIDER_USER, TOKEN_USER
-from app.access.request import AccessRequest, KeptTag, StaleKind, UpstreamLookup
+from app.access.records.store import now_ms
+from app.access.request import AccessRequest, KeptTag, StaleKind
 from app.access.rules.decision import Allowed, Decision, Denied, Identity, Knowledge, Principals, decide
-from app.access.rules.facts import PUBLIC, SOME_CREDENTIAL, THIS_NODE, UNDATED, Contains, Facts, content_id
+from app.access.rules.facts import (
+    KEPT_AS_PUBLIC,
+    PUBLIC,
+    SOME_CREDENTIAL,
+    THIS_NODE,
+    UNDATED,
+    Contains,
+    Facts,
+    content_id,
+)
 from app.content.key import ContentKey
 from app.content.location import Requested
 from app.content.names import Name
@@ -40,20 +51,31 @@ class DryRun(Fallbacks):
 
     Attributes:
         is_online: whether upstream has just responded to this node. An import then counts for nothing.
-        has_undated: whether a request was allowed although upstream has not confirmed its digest to this version of
-            peerd.
+        has_undated: whether a request was allowed by a fact that upstream should confirm: one that this version of
+            peerd has not heard, or that an image was public some time ago.
         repeats: for each identity that was allowed, a function that repeats its first decision with the latest facts.
     """
 
     is_online: bool = False
     has_undated: bool = False
     repeats: dict[Identity, Callable[[], Decision]] = field(default_factory=dict)
+    _is_of_image: bool = False
     _decisions: dict[ContentKey, Decision] = field(default_factory=dict)
 
     @property
     def denial(self) -> Denied | None:
         """Why one of the pull's requests was denied, or None if no request was denied."""
         return next((one for one in self._decisions.values() if isinstance(one, Denied)), None)
+
+    @property
+    def is_public(self) -> bool:
+        """Whether all parts of an image are public now, or were public when some node kept them."""
+        proofs = [one.proof if isinstance(one, Allowed) else None for one in self._decisions.values()]
+        are_public = all(
+            one is not None and (one.shown_to == KEPT_AS_PUBLIC or (one.shown_to == PUBLIC and self.is_online))
+            for one in proofs
+        )
+        return self._is_of_image and self.policy.guards_digests and are_public and not self.has_undated
 
     def served_stale(self, kind: StaleKind, what: object, response_date: ResponseDate, reason: PeerdError) -> None:
         """Count and log nothing, because a dry run serves no real client."""
@@ -62,6 +84,7 @@ class DryRun(Fallbacks):
         return Knowledge(
             content=content_id(key),
             facts=Facts(),
+            is_image=request.is_in_registry,
             is_kept=True,
             is_deleted=not self.is_online,
             shares_imports=not self.is_online,
@@ -71,6 +94,7 @@ class DryRun(Fallbacks):
     async def _decide(
         self, request: AccessRequest[Any], key: ContentKey, identity: Identity, known: Knowledge
     ) -> Decision:
+        self._is_of_image = request.is_in_registry
         is_any = identity.authorization == ANY_ACCEPTED
         client = None if is_any else await self.facts.client_in(request, key, identity, known)
         repeat = partial(self._decide_alone, request, key, client, known)
@@ -80,20 +104,26 @@ class DryRun(Fallbacks):
             if client is not None:
                 await self.facts.add_verdicts(request, key, client, theirs)
             self.facts.local.store.add(request.scope, theirs.facts)
+            if (inherited := theirs.facts.shown(known.content, KEPT_AS_PUBLIC)) is not None:
+                known.facts.add(inherited)
         if isinstance(decision := repeat(), Allowed):
             self.repeats.setdefault(identity, repeat)
-            self.has_undated |= (
-                request.key is not None and decision.proof is not None and decision.proof.date == UNDATED
-            )
+            self.has_undated |= decision.proof is not None and self._needs_confirmation(request, decision.proof)
             if client is not None:
                 self.facts.record_use(request, client, self._own(request, key, known), decision)
         if not isinstance(self._decisions.get(key), Allowed):
             self._decisions[key] = decision
         return decision
 
+    def _needs_confirmation(self, request: AccessRequest[Any], proof: Contains) -> bool:
+        if request.key is None or proof.shown_to == KEPT_AS_PUBLIC:
+            return False
+        is_still_public = self.facts.of(request.scope).is_public_since(now_ms() - PUBLIC_MS)
+        return proof.date == UNDATED or (request.is_in_registry and proof.shown_to == PUBLIC and not is_still_public)
+
     def _own(self, request: AccessRequest[Any], key: ContentKey, known: Knowledge) -> Knowledge:
         question = Question(request.scope, key, request.location.host, is_for_outage=True)
-        facts = Facts(self.facts.local.report(question).facts)
+        facts = Facts((*self.facts.local.report(question).facts, *known.facts))
         if request.scope in self.kept.scopes():  # A new version is checked before it is kept.
             facts.add(Contains(known.content, SOME_CREDENTIAL, UNDATED))
         return replace(
@@ -113,12 +143,6 @@ class DryRun(Fallbacks):
         decisions = (decide(known, Principals(one)) for one in sorted(of_clients))
         return next((one for one in decisions if isinstance(one, Allowed)), Denied.UNKNOWN)
 
-    async def fails_for_account[T](
-        self, request: AccessRequest[T], lookup: UpstreamLookup[T], identity: Identity
-    ) -> bool:
-        """Return False, because a dry run sends no request."""
-        return False
-
 
 class OfflineAuthorizer(Authorizer):
     """The authorizer for a dry run."""
@@ -135,13 +159,8 @@ class EndlessOutage(OutageDetector):
         pass
 
     async def result_or_fallback[T](
-        self,
-        request: Hashable,
-        location: Requested,
-        ask: Callable[[], Awaitable[T]],
-        find_fallback: FindFallback[T],
-        step: PullStep = ALONE,
+        self, waiter: Waiter, location: Requested, ask: Callable[[], Awaitable[T]], find_fallback: FindFallback[T]
     ) -> T:
         """Serve the fallback, without asking upstream."""
         failure = NoUsableResponse(UpstreamDown(f"{location} needs upstream"), is_outage=True)
-        return await (await self._after_failure(failure, location, find_fallback, step)).serve(failure.error)
+        return await (await self._after_failure(waiter, location, failure, find_fallback)).serve(failure.error)

@@ -7,6 +7,7 @@ upstream, and simulates the pull once more.
 
 import asyncio
 import math
+import time
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from enum import StrEnum
@@ -17,6 +18,7 @@ from app.access.checks.content_access import ContentAccess
 from app.access.records.cluster import ClusterFacts
 from app.access.request import AccessRequest
 from app.access.rules.decision import Decision, Denied
+from app.access.rules.facts import DENYING, PUBLIC, THIS_NODE
 from app.access.rules.policy import AccessPolicy
 from app.content.names import Name, Resolution
 from app.content.requester import Requester
@@ -30,6 +32,11 @@ requests, so that a slow upstream cannot stall the readiness check."""
 POD_CHECKS = 10
 """If the dry run shows that clients of the pod listener cannot get a kept copy, the keeper repeats the dry run after
 this many of its periodic checks."""
+
+
+def shown_time(seconds: float) -> str:
+    """Return a time since the epoch as the reasons for a failed goal show it."""
+    return time.strftime("%Y-%m-%d %H:%M UTC", time.gmtime(seconds))
 
 
 class ClientGroup(StrEnum):
@@ -128,6 +135,7 @@ class Servable:
         repeat_after: after how many of the keeper's periodic checks to repeat the dry run, because more clients may be
             able to get the copy by then. Infinity if no such change is expected.
         decisions: functions that repeat the dry run's decisions with the latest facts.
+        is_public: whether this is an image that is public now, or that was public when some node kept it.
     """
 
     client_group: ClientGroup
@@ -135,6 +143,7 @@ class Servable:
     copy: CheckedCopy | None = field(default=None, compare=False)
     repeat_after: float = field(default=math.inf, compare=False)
     decisions: Sequence[Callable[[], Decision]] = field(default=(), compare=False)
+    is_public: bool = field(default=False, compare=False)
 
     @property
     def may_widen(self) -> bool:
@@ -207,15 +216,21 @@ class _CheckAttempt:
                 return await self._servable_for(role, dry_run)
             denial = dry_run.denial
             if role.as_node is not None and denial is Denied.CREDENTIAL:
-                return Unservable("upstream has refused this node's credential")
+                return Unservable(f"upstream has refused this node's credential{self._when_denied(THIS_NODE)}")
             # A node that knows the credential may be restarting, and a model may become public again.
             if role.as_node is not None or (role.may_ask and denial is Denied.ANONYMOUS):
                 self.repeat_after = 1
         if denial is Denied.UNKNOWN:
             return Unservable(
                 "no node has seen upstream give all of it to anybody, or to a credential that still counts"
+                + self._when_denied(PUBLIC, "; it has refused anonymous requests")
             )
         return Unservable(denial or str(error), is_incomplete=denial is None)
+
+    def _when_denied(self, principal: str, text: str = "") -> str:
+        """Return `text` with the time of a principal's denial, or nothing if that principal is not denied."""
+        known = self.readiness.facts.of(self.copy.scope)
+        return f"{text} at {shown_time(known.date(principal, DENYING) / 1000)}" if known.denies(principal) else ""
 
     async def _servable_for(self, role: ClientRole, dry_run: DryRun) -> Servable:
         if (own := role.as_node) is not None:
@@ -226,7 +241,8 @@ class _CheckAttempt:
             if error is not None:
                 remark = "not on the pod listener: upstream has not given it to a pod's request"
                 self.repeat_after = min(self.repeat_after, POD_CHECKS)
-        return Servable(role.client_group, remark, self.copy, self.repeat_after, list(dry_run.repeats.values()))
+        decisions = list(dry_run.repeats.values())
+        return Servable(role.client_group, remark, self.copy, self.repeat_after, decisions, dry_run.is_public)
 
     async def _simulate(self, role: ClientRole) -> tuple[DryRun, PeerdError | None]:
         """Simulate a pull by `role` without upstream, and return its error, or None if the pull works.

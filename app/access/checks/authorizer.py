@@ -14,13 +14,12 @@ from functools import partial
 from typing import Any
 
 from app.access.checks.fallbacks import Fallbacks
-from app.access.checks.refusals import Refusals
-from app.access.outages import ANONYMOUS_SECONDS, IMAGE_SECONDS_MAX, NoUsableResponse, OutageDetector, PullStep
+from app.access.checks.refusals import Refusals, schemes_of
+from app.access.outages import ANONYMOUS_SECONDS, MANIFEST_SECONDS, NoUsableResponse, OutageDetector, Waiter
 from app.access.records.check_cache import Authorized, CheckCache
 from app.access.records.cluster import ClusterFacts
 from app.access.records.peers import Question
 from app.access.records.store import now_ms
-from app.access.repositories import scope_of
 from app.access.request import (
     AccessRequest,
     ContentVersion,
@@ -31,7 +30,7 @@ from app.access.request import (
     WrongSize,
     check_size,
 )
-from app.access.rules.decision import ANONYMOUS, Identity, Knowledge, current_proof, is_refusal
+from app.access.rules.decision import ANONYMOUS, Identity, Knowledge, current_proof, is_refusal, is_unanswered
 from app.access.rules.facts import DENYING, PUBLIC, SOME_CREDENTIAL, UNDATED, Facts, content_id
 from app.access.rules.policy import AccessPolicy
 from app.content.location import BlobInRegistry, FileAtUrl, Login, ManifestInRegistry
@@ -41,7 +40,6 @@ from app.errors import (
     LoginWanted,
     PeerdError,
     SourceLied,
-    UpstreamBlocked,
     UpstreamDenied,
     UpstreamDown,
     UpstreamForbidden,
@@ -96,25 +94,36 @@ class Authorizer:
             PeerdError: the errors of `UpstreamLookup.true_size`.
         """
         # This comes before the node credential, which may run a credential helper.
-        if (version := await self._known(request, lookup, dict.fromkeys((ANONYMOUS, *request.identities)))) is not None:
+        if (version := await self._known(request, lookup, dict.fromkeys((request.client, ANONYMOUS)))) is not None:
             return version
         request = await with_node_credential(request, lookup)
         if (
             version := await self._known(request, lookup, (one for one in request.identities if one.is_node))
         ) is not None:
             return version
-        pull = self.check_cache.pull(request.repository, request.client)
-        return await self.outages.result_or_fallback(
-            self.check_cache.request(request, request.client),
-            request.location,
-            partial(self.ask, request, lookup),
-            partial(self.fallbacks.find, request, lookup),
-            PullStep(pull, has_digest=request.key is not None, must_ask=request.begins_pull),
+        location, cache = request.location, self.check_cache
+        waiter = Waiter(
+            cache.request(request, request.client),
+            cache.pull(request.repository if isinstance(location, FileAtUrl) else Name(location.host), request.client),
+            has_digest=request.key is not None,
+            must_ask=request.begins_pull,
         )
+        ask, find_fallback = partial(self.ask, request, lookup), partial(self.fallbacks.find, request, lookup)
+        return await self.outages.result_or_fallback(waiter, location, ask, find_fallback)
 
-    def pull_of(self, location: BlobInRegistry | ManifestInRegistry) -> Hashable:
-        """Return the `PullStep.pull` of a request: a hash of its repository and its credential."""
-        return self.check_cache.pull(scope_of(location), Identity(location.authorization))
+    async def most_promising[T](self, request: AccessRequest[T], lookup: UpstreamLookup[T]) -> Identity:
+        """Return the identity for a download without an access check: one that was allowed, or at least not denied."""
+        if (node := await lookup.node_identity()) is None:
+            return request.client
+        known, ranks = self.facts.of(request.scope), {}
+        for identity in sorted((request.client, node, ANONYMOUS), key=lambda one: one == ANONYMOUS):
+            principal = (await self.facts.principals(request, identity)).presented
+            ranks[identity] = not known.allows(principal), known.denies(principal)
+        return min(ranks, key=ranks.__getitem__)
+
+    def client_of(self, location: BlobInRegistry | ManifestInRegistry) -> Hashable:
+        """Return the `Waiter.client` of a request: a hash of its registry and its credential."""
+        return self.check_cache.pull(Name(location.host), Identity(location.authorization))
 
     async def kept_version(self, tag: Name) -> KeptTag | None:
         """Return the version of a tag that the cluster keeps, or None if the tag is not kept."""
@@ -256,7 +265,7 @@ class Authorizer:
         self, request: AccessRequest[T], lookup: UpstreamLookup[T], identities: list[Identity]
     ) -> ContentVersion[T]:
         errors: dict[Identity, PeerdError] = {}
-        too_late = self.check_cache.clock() + IMAGE_SECONDS_MAX
+        too_late = self.check_cache.clock() + MANIFEST_SECONDS
         for identity in identities:
             is_down = request.is_in_registry and any(isinstance(one, UpstreamDown) for one in errors.values())
             if is_down and self.check_cache.clock() > too_late:  # The client would wait as long again for its error.
@@ -271,52 +280,31 @@ class Authorizer:
                 raise
             except _NOT_AUTHORIZED as error:
                 errors[identity] = error
-                if isinstance(error, Inconclusive) and identity != ANONYMOUS and ANONYMOUS in errors:
-                    identities.append(ANONYMOUS)  # Try anonymously once more, this time without a time limit.
+                if identity != ANONYMOUS and _needs_anonymous(error, errors.get(ANONYMOUS)):
+                    identities.append(ANONYMOUS)  # This time without a time limit.
             else:
-                allowed = await self._attribute(lookup, identity, response, errors.get(ANONYMOUS))
                 try:
-                    return await self._accept(request, lookup, *allowed, may_be_public=ANONYMOUS not in errors)
+                    return await self._accept(request, lookup, identity, response, errors.get(ANONYMOUS))
                 except WrongSize as error:
                     await self.refusals.note_page(request, lookup, identity, error)
                     errors[identity] = error
         failure = lookup.error_for(request.client, errors)
-        if any(isinstance(one, UpstreamUnavailable | UpstreamBlocked | SourceLied) for one in errors.values()):
+        if any(map(is_unanswered, errors.values())) or await self.refusals.stays_public(request, request.key, failure):
             raise NoUsableResponse(failure, is_outage=_is_outage(errors))
         raise failure
 
-    async def _attribute[T](
-        self, lookup: UpstreamLookup[T], identity: Identity, response: _Response, of_anonymous: PeerdError | None
-    ) -> tuple[Identity, _Response]:
-        """Return the identity that upstream has allowed, with its response.
-
-        A registry may recover, or get the image, just after an anonymous request has failed. If it then wants no login,
-        its response says nothing about the credential, so the anonymous request is repeated.
-        """
-        may_have_changed = identity != ANONYMOUS and isinstance(of_anonymous, UpstreamDown | ContentUnknown)
-        if may_have_changed and not await lookup.sends_credential(identity):
-            with suppress(PeerdError):
-                return ANONYMOUS, await self._send(lookup, ANONYMOUS, Login(is_new=True))
-        return identity, response
-
     def _login(self, request: AccessRequest[Any], identity: Identity) -> Login:
-        """Return how to log in at a registry.
-
-        A running pull keeps its token, as it would without peerd. Nor does it repeat an anonymous request in a private
-        repository, because registries count the 401s of each address.
-        """
+        """Return how to log in at a registry. A running pull keeps its token, as it would without peerd."""
         if isinstance(location := request.location, FileAtUrl):
             return Login()
         is_running = location.has_pull_token or self._is_fresh(request, identity)
-        if identity == ANONYMOUS and self.facts.of(request.scope).denies(PUBLIC):
-            is_running |= self.check_cache.is_just_refused(request, identity, self.policy.repeat_seconds)
         return Login(request.begins_pull or not is_running, location.can_log_in)
 
     async def _ask[T](
         self, request: AccessRequest[T], lookup: UpstreamLookup[T], identity: Identity, login: Login
     ) -> _Response:
         """Ask upstream with one identity. A refusal is recorded and raised."""
-        if not login.stops_at_challenge and (denial := self._cached_denial(request, identity)) is not None:
+        if (denial := self._cached_denial(request, identity, login)) is not None:
             self.metrics.count_access_check("refused", "memory")
             raise anew(denial)
         try:
@@ -355,15 +343,21 @@ class Authorizer:
         self.metrics.count_access_check("given", "memory" if response_age > took else "upstream")
         return _Response(version, max(took + login_age, response_age))
 
-    def _cached_denial(self, request: AccessRequest[Any], identity: Identity) -> PeerdError | None:
+    def _cached_denial(self, request: AccessRequest[Any], identity: Identity, login: Login) -> PeerdError | None:
         """Return a recent refusal that should be repeated without asking upstream, or None.
 
         A cached 404 is not used for a scope on the keep list. Upstream may have gone down since, and the client should
         then get the kept copy.
         """
+        seconds = min(self.ttl_seconds, self.policy.repeat_seconds)
+        denial = self.check_cache.repeated_denial(request, identity, seconds)
+        if login.stops_at_challenge:  # The client must get the chance to log in before any token is used.
+            return denial if denial is not None and schemes_of(denial) == {"basic"} else None
+        if denial is not None:
+            return denial
         if request.begins_pull or (request.key is None and not self.policy.repeats_for_names):
             return None
-        result = self.check_cache.get(request, identity, min(self.ttl_seconds, self.policy.repeat_seconds))
+        result = self.check_cache.get(request, identity, seconds)
         if isinstance(result, ContentUnknown) and request.scope in self.kept.scopes():
             return None
         return result if isinstance(result, self.policy.cached_denials) else None
@@ -374,10 +368,13 @@ class Authorizer:
         lookup: UpstreamLookup[T],
         identity: Identity,
         response: _Response,
-        *,
-        may_be_public: bool,
+        of_anonymous: PeerdError | None,
     ) -> ContentVersion[T]:
-        """Record an authorization, and return its version. Raises WrongSize if the content has another size."""
+        """Record an authorization, and return its version. Raises WrongSize if the content has another size.
+
+        `of_anonymous` is the error of an anonymous request just before. The registry may have recovered since, or have
+        got the image, so only a denial or a rate limit saves a new one.
+        """
         began = self.check_cache.clock()
         version: ContentVersion[T] = response.version
         if identity == ANONYMOUS and request.digest_version is not None and len(request.identities) > 1:
@@ -388,9 +385,17 @@ class Authorizer:
         await check_size(request, lookup, version)
         pinned, of_pinned = lookup.by_digest(version) or (request, lookup)
         # Any account may read a public image, so a credential shows a membership only if the image is not public.
+        may_be_public = isinstance(of_anonymous, UpstreamDown | ContentUnknown | None)
         is_in_doubt = identity != ANONYMOUS and may_be_public and isinstance(pinned.location, ManifestInRegistry)
         if is_in_doubt and self.policy.uses_records:
             await self._learn(pinned, of_pinned, ANONYMOUS_SECONDS)
+        if (
+            identity.is_node
+            and of_anonymous
+            and may_be_public
+            and await self.fallbacks.had(pinned, ANONYMOUS, version.key)
+        ):
+            return version  # The registry may not have asked for the password, so this is no verdict on it.
         await self._record(
             pinned, identity, _Response(version, response.age_seconds + self.check_cache.clock() - began)
         )
@@ -404,6 +409,13 @@ class Authorizer:
         if self.policy.uses_records:
             date = int((time.time() - response.age_seconds) * 1000)
             await self.facts.record_allowed(request, identity, version, date)
+
+
+def _needs_anonymous(error: PeerdError, of_anonymous: PeerdError | None) -> bool:
+    """Return whether an anonymous request must be repeated after the `error` of a credential, because it decides."""
+    if isinstance(error, Inconclusive):
+        return of_anonymous is not None
+    return is_refusal(error) and isinstance(of_anonymous, _TooSlow)
 
 
 def _is_outage(errors: Mapping[Identity, PeerdError]) -> bool:

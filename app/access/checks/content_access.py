@@ -15,6 +15,7 @@ from app.access.checks.header_variants import Variants
 from app.access.checks.lookups import BlobLookup, LookupContext, ResolvedFile
 from app.access.checks.requests import Requests
 from app.access.checks.tags import Staleness, Tags
+from app.access.node_requests import send_for_node
 from app.access.records.peers import Question
 from app.access.records.store import now_ms
 from app.access.repositories import Repositories, full_name, scope_of
@@ -107,16 +108,16 @@ class ContentAccess:
         return await lookup.find(ContentVersion(lookup.key, None))
 
     def activity(self, location: BlobInRegistry | ManifestInRegistry) -> object:
-        """Return a value that changes whenever a request of the same pull probes upstream or begins to wait for it.
+        """Return a value that keeps changing while this client's request waits for upstream, with a fallback at hand.
 
         The caller can extend its own timeout while the value keeps changing. For a blob, the value also changes while a
         live peer asks upstream on this node's behalf. Otherwise all clients that wait for that peer would download the
         blob from the registry. A manifest is too small to be worth that wait.
         """
-        pull = self.authorizer.pull_of(location)
+        client = self.authorizer.client_of(location)
         if isinstance(location, BlobInRegistry):
-            return self.outages.activity(pull), self.outages.peer_waited_at(pull)
-        return self.outages.activity(pull)
+            return self.outages.activity(client), self.outages.peer_waited_at(client)
+        return self.outages.activity(client)
 
     def check_host(self, registry: str) -> None:
         """Raise NotForPods if this object serves pods, and pods may not use this registry."""
@@ -213,9 +214,17 @@ class ContentAccess:
 
     async def _find_blob(self, location: Location) -> Found:
         if not self._policy.guards_digests:
-            return await self._blob_finder.find(location)
+            return await self._find_unchecked(location)
         request, blob = self.requests.blob(location)
         return await blob.find(await self.authorizer.authorize(request, blob))
+
+    async def _find_unchecked(self, location: Location) -> Found:
+        """Find a blob without an access check. The facts choose the identity for its download."""
+        request, blob = self.requests.blob(location)
+        blob.use(await self.authorizer.most_promising(request, blob))
+        if not self._policy.guards_digests:
+            return await self._blob_finder.find(blob.location)
+        return await blob.find(ContentVersion(blob.key, None))
 
     async def _is_file(self, location: FileAtUrl) -> bool:
         """Return whether to treat a URL as a file whose version upstream must report, and not as a fixed blob."""
@@ -234,6 +243,8 @@ class ContentAccess:
         `staleness` says when the client accepts a stale tag. Raises the errors of `Authorizer.authorize`.
         """
         found = await self._find_manifest(location, staleness)
+        if location.begins_pull or not isinstance(location.reference, Digest):
+            await self._manifests.note_sample(scope_of(location), found)
         repository = full_name(location.registry, location.repository)
         names = [f"{repository}@{found.digest}"]  # This label stays if the tag moves.
         if not isinstance(location.reference, Digest):
@@ -288,8 +299,9 @@ class ContentAccess:
         manifest, which clients could get with that credential anyway. The node credential is not used to list tags.
         """
         self.requests.check_registry(location.registry)
-        client_only = location.subject is None or not self._policy.uses_node_credential
-        return await self._upstream.list_page(location, client_only=client_only)
+        if location.subject is None or not self._policy.uses_node_credential:
+            return await self._upstream.list_page(location)
+        return await send_for_node(self._upstream, self._upstream.list_page, location)
 
     async def public_facts(self, location: BlobInRegistry | ManifestInRegistry, *, alone: bool) -> Sequence[Fact]:
         """Handle a peer's `Peers.public_facts`. Raises upstream's error if it gives no usable response.
@@ -307,6 +319,11 @@ class ContentAccess:
 
     # For nodes that keep or unpack an image
 
+    async def is_kept_as_public(self, image: ManifestInRegistry) -> bool:
+        """Return whether some node keeps a manifest that was public when it was kept."""
+        request, lookup = self.requests.manifest(image)
+        return await self.authorizer.fallbacks.is_kept_as_public(request, lookup.key)
+
     async def find_copy(self, location: BlobInRegistry) -> Found:
         """Find a blob that this node itself needs, in order to keep or unpack an image.
 
@@ -315,10 +332,7 @@ class ContentAccess:
         upstream, ContentUnknown is raised.
         """
         if await self._is_known_part(location, location.digest):
-            if not self._policy.guards_digests:
-                return await self._blob_finder.find(location)
-            _, lookup = self.requests.blob(location)
-            return await lookup.find(ContentVersion(lookup.key, None))
+            return await self._find_unchecked(location)
         return await self.find(location)
 
     async def find_manifest_copy(self, location: ManifestInRegistry) -> FoundManifest:

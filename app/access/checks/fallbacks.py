@@ -3,17 +3,14 @@
 The facts decide what the client may read. `app.access.outages` decides when the fallback is served.
 """
 
-import asyncio
 import logging
 import time
 from collections.abc import Collection, Iterable
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any, NoReturn
 
-from cachetools import TTLCache
-
-from app.access.outages import ANONYMOUS_SECONDS, REMEMBERED_MAX, REUSE_SECONDS, SILENT_IMAGE_SECONDS, Fallback
+from app.access.outages import Fallback
 from app.access.records.check_cache import Authorized, CheckCache
 from app.access.records.cluster import ClusterFacts
 from app.access.request import AccessRequest, ContentVersion, Kept, StaleKind, UpstreamLookup, check_size
@@ -27,12 +24,11 @@ from app.access.rules.decision import (
     Principals,
     decide,
     is_denied,
-    is_refusal,
 )
-from app.access.rules.facts import PUBLIC, Facts, content_id
+from app.access.rules.facts import KEPT_AS_PUBLIC, PUBLIC, SOME_CREDENTIAL, Facts, content_id
 from app.access.rules.policy import AccessPolicy
 from app.content.key import ContentKey
-from app.content.location import FileAtUrl, Login
+from app.content.location import FileAtUrl
 from app.content.requester import Requester
 from app.errors import PeerdError, UpstreamDenied, anew
 from app.migrations.unscoped_facts import UNKNOWN_SCOPE
@@ -57,7 +53,6 @@ class Fallbacks:
     kept: Kept
     metrics: Metrics
     ttl_seconds: float
-    _failing_for_all: TTLCache[str, None] = field(default_factory=lambda: TTLCache(REMEMBERED_MAX, REUSE_SECONDS))
 
     async def find[T](
         self, request: AccessRequest[T], lookup: UpstreamLookup[T]
@@ -72,7 +67,7 @@ class Fallbacks:
         - A fallback that raises upstream's error once the request's `timeout_seconds` have passed.
         - The reason for the denial.
         """
-        silent_seconds = request.silent_seconds if request.digest_version is None else SILENT_IMAGE_SECONDS
+        silent_seconds = request.silent_seconds
         only_in_outage: list[Fallback[ContentVersion[T]]] = []
         consulted: dict[ContentKey, Knowledge] = {}
         denied = Denied.UNKNOWN
@@ -93,13 +88,13 @@ class Fallbacks:
                 denied = Denied.STALE
                 continue
             serve = partial(self._serve, request, lookup, identity, version, known, allowed)
-            fallback = Fallback(serve, silent_seconds, is_kept=known.is_kept)
+            fallback = Fallback(serve, silent_seconds)
             # For deleted content, even a 404 from a healthy upstream counts as an outage.
             if not allowed.needs_outage or known.is_deleted:
                 return fallback
             # Only `--consent cluster` may serve kept content after mere silence. An imported image needs a real outage.
             is_prompt = known.is_unrestricted_by_policy and known.is_kept
-            only_in_outage.append(replace(fallback, needs_outage=True, is_kept=is_prompt))
+            only_in_outage.append(replace(fallback, needs_outage=True, accepts_silence=is_prompt))
         if only_in_outage:
             return only_in_outage[0]
         return self._error(request, consulted.values(), silent_seconds) or denied
@@ -116,8 +111,7 @@ class Fallbacks:
             error = Fallback(_fail, request.timeout_seconds)
         else:
             return None
-        is_kept = request.digest_version is not None and any(known.is_kept for known in consulted)
-        return replace(error, is_reusable=False, is_kept=is_kept)
+        return replace(error, is_reusable=False)
 
     async def may_read[T](
         self,
@@ -141,12 +135,33 @@ class Fallbacks:
         of_parts = (Knowledge(content=one.content, facts=about_parts, is_kept=known.is_kept) for one in about_parts)
         return not any(is_denied(one, client) for one in of_parts if one.content != known.content)
 
+    async def had(self, request: AccessRequest[Any], identity: Identity, key: ContentKey | None) -> bool:
+        """Return whether upstream has allowed an identity to read a digest, and has not refused that since."""
+        request = replace(request, is_unrestricted_by_policy=False)
+        return await self.may_read(request, identity, ContentVersion[Any](key, None))
+
+    async def is_for_strangers(self, request: AccessRequest[Any], key: ContentKey) -> bool:
+        """Return whether only anonymous clients have got a digest, in a repository that shows this client others."""
+        known = await self._consult(request, key)
+        if not known.facts.shown(known.content, PUBLIC) or known.facts.shown(known.content, SOME_CREDENTIAL):
+            return False
+        client = await self.facts.principals(request, request.client)
+        await self.facts.add_verdicts(request, key, client, known)
+        return known.facts.allows(PUBLIC) and known.facts.is_member(client.presented)
+
     async def was_granted(self, request: AccessRequest[Any], identity: Identity) -> bool:
         """Return whether the facts would allow an identity to read a digest, if 404s for it are ignored."""
         if request.key is None:
             return False
         known = replace(await self._consult(request, request.key), is_deleted=True, shares_imports=True)
         return isinstance(await self._decide(request, request.key, identity, known), Allowed)
+
+    async def is_kept_as_public(self, request: AccessRequest[Any], key: ContentKey) -> bool:
+        """Return whether some node keeps a digest that was public when it was kept."""
+        if not (request.is_in_registry and request.scope in self.kept.scopes()):
+            return False
+        known = await self._consult(request, key)
+        return known.facts.shown(known.content, KEPT_AS_PUBLIC) is not None
 
     def served_stale(self, kind: StaleKind, what: object, response_date: ResponseDate, reason: PeerdError) -> None:
         """Count in the metrics, and log, that a stale version of `what` was served because of `reason`."""
@@ -165,6 +180,7 @@ class Fallbacks:
             is_ready=request.key is None and self.kept.is_ready(request.scope),
             shares_imports=self.policy.shares_imports or known.is_kept,
             is_unrestricted_by_policy=request.is_unrestricted_by_policy,
+            is_image=request.is_in_registry,
         )
 
     async def _decide(
@@ -197,13 +213,10 @@ class Fallbacks:
         # A fallback may be served, and reused, some seconds after it was found.
         has_expired = min(identity.expires_at, version.usable_until) <= time.time()
         client = await self.facts.principals(request, identity)
-        if (
-            has_expired
-            or self._is_denied_since(request, client, known)
-            or await self.fails_for_account(request, lookup, identity)
-        ):
+        if has_expired or self._is_denied_since(request, client, known):
             raise anew(reason)
         version = version.with_size(None if allowed.proof is None else allowed.proof.size)
+        lookup.use(identity)
         await check_size(request, lookup, version)
         self.facts.record_use(request, client, known, allowed)
         if request.stale_kind is not None:
@@ -218,30 +231,6 @@ class Fallbacks:
             for verdict in self.facts.of(request.scope).verdicts(principal):
                 known.facts.add(verdict)
         return is_denied(known, client)
-
-    async def fails_for_account[T](
-        self, request: AccessRequest[T], lookup: UpstreamLookup[T], identity: Identity
-    ) -> bool:
-        """Return whether the registry fails at the client's login, but responds to others. That is no outage.
-
-        A registry may lock an account after failed logins, so a revoked secret's own retries could otherwise open it.
-        The node credential is exempt, so that a rate limit does not take away what the operator has given the nodes.
-        """
-        host = request.location.host
-        logins = {one for one in (request.client, identity) if one != ANONYMOUS and not one.is_node}
-        if not any([await lookup.has_failed_login(one) for one in logins]):
-            return False
-        if host in self._failing_for_all and not request.begins_pull:
-            return False
-        try:
-            async with asyncio.timeout(ANONYMOUS_SECONDS):
-                await lookup.ask(ANONYMOUS, Login(is_new=True))
-        except (PeerdError, TimeoutError) as error:
-            if isinstance(error, TimeoutError) or not is_refusal(error):
-                self._failing_for_all[host] = None
-                return False
-        self._failing_for_all.pop(host, None)
-        return True
 
 
 def _challenge(request: AccessRequest[Any], known: Iterable[Facts]) -> str | None:

@@ -13,6 +13,7 @@ from functools import partial
 from app.access.checks.authorizer import Authorizer
 from app.access.checks.header_variants import PlainAccess, Variants
 from app.access.records.peers import Question
+from app.access.repositories import scope_of
 from app.access.request import AccessRequest, ContentVersion, Inconclusive, UpstreamLookup
 from app.access.rules.decision import ANONYMOUS, Identity
 from app.access.rules.facts import PUBLIC
@@ -29,7 +30,7 @@ from app.errors import ContentUnknown, PeerdError, SourceLied, UpstreamDenied, U
 from app.resolver.blobs import BlobFinder, Found
 from app.resolver.manifests import FoundManifest, Manifests
 from app.upstream import UpstreamSource
-from app.upstream.auth.token import LoginState, is_own_secret
+from app.upstream.auth.token import is_own_secret
 
 
 @dataclass(frozen=True, slots=True)
@@ -63,38 +64,41 @@ class AtRegistry[At: Requested, T](UpstreamLookup[T]):
 
     def __init__(self, context: LookupContext, location: At) -> None:
         self._context = context
-        self._location = location
+        self.location = location
 
     async def node_identity(self) -> Identity | None:
         """See `UpstreamLookup`."""
-        return await self._context.node_identity(self._location)
+        return await self._context.node_identity(self.location)
 
     async def login_age_seconds(self, identity: Identity) -> float:
         """See `UpstreamLookup`."""
-        return (await self._login_state(identity)).age_seconds
+        asked = self._asked(identity, Login())
+        return 0.0 if isinstance(asked, FileAtUrl) else await self._context.upstream.login_age_seconds(asked)
 
-    async def has_failed_login(self, identity: Identity) -> bool:
+    async def rejects_password(self, identity: Identity) -> bool:
         """See `UpstreamLookup`."""
-        return (await self._login_state(identity)).has_failed
+        asked = self._asked(identity, Login())
+        return not isinstance(asked, FileAtUrl) and await self._context.upstream.rejects_password(asked)
 
-    async def sends_credential(self, identity: Identity) -> bool:
+    async def sample(self) -> tuple[ContentKey, ManifestLookup] | None:
         """See `UpstreamLookup`."""
-        return (await self._login_state(identity)).sends_credential
+        if isinstance(at := self.location, FileAtUrl) or not (
+            digest := await self._context.manifests.sample(scope_of(at))
+        ):
+            return None
+        lookup = ManifestLookup(
+            self._context, ManifestInRegistry(at.registry, at.repository, digest, requester=at.requester), digest
+        )
+        return lookup.key, lookup
 
     def use(self, identity: Identity) -> None:
-        """See `UpstreamLookup`. A registry may hide the content from the client's own credential with a 404."""
-        if identity.is_node:
-            self._location = replace(self._location, authorization=None)
-
-    async def _login_state(self, identity: Identity) -> LoginState:
-        if isinstance(asked := self._asked(identity, Login()), FileAtUrl):
-            return LoginState()
-        return await self._context.upstream.login_state(asked, client_only=not identity.is_node)
+        """See `UpstreamLookup`."""
+        self.location = self._asked(identity, Login())
 
     def _asked(self, identity: Identity, login: Login) -> At:
-        if isinstance(self._location, FileAtUrl):
-            return replace(self._location, authorization=identity.authorization)
-        return replace(self._location, authorization=identity.authorization, login=login)
+        if isinstance(self.location, FileAtUrl):
+            return replace(self.location, authorization=identity.authorization)
+        return replace(self.location, authorization=identity.authorization, as_node=identity.is_node, login=login)
 
 
 class ByDigest[At: Requested, Reported, Opened](AtRegistry[At, Reported | None]):
@@ -108,6 +112,10 @@ class ByDigest[At: Requested, Reported, Opened](AtRegistry[At, Reported | None])
         self.key = ContentKey.of_digest(digest)
         self._digest = digest
         self._found: tuple[ContentVersion[Reported | None], Opened] | None = None
+
+    async def last_key(self) -> ContentKey:
+        """See `UpstreamLookup`."""
+        return self.key
 
     async def find(self, version: ContentVersion[Reported | None]) -> Opened:
         """Find the content of a version, reusing the result if `true_size` has just found it."""
@@ -136,10 +144,10 @@ class ManifestLookup(ByDigest[ManifestInRegistry, ManifestStat, FoundManifest]):
         return len((await self.find(version)).data)
 
     async def _find(self, version: ContentVersion[ManifestStat | None]) -> FoundManifest:
-        return await self._context.manifests.find(self._location, reported=version.details)
+        return await self._context.manifests.find(self.location, reported=version.details)
 
     async def _stat(self, location: ManifestInRegistry, identity: Identity) -> ManifestStat:
-        ask = partial(self._context.upstream.manifest_stat, client_only=not identity.is_node)
+        ask = self._context.upstream.manifest_stat
         try:
             stat = await ask(location)
         except (ContentUnknown, SourceLied, UpstreamDown, UpstreamDenied) as error:
@@ -173,7 +181,7 @@ class BlobLookup(ByDigest[Location, Stat, Found]):
         Raises upstream's errors, or SourceLied if the response looks like a login page.
         """
         asked = self._asked(identity, login)
-        request = partial(self._context.upstream.stat, asked, client_only=not identity.is_node)
+        request = partial(self._context.upstream.stat, asked)
         stat = await self._context.stats.ask((asked, identity, login), request)
         if is_page(_seen_for_blob(stat)):
             raise SourceLied(f"upstream answers with {plain_type(stat.media_type or '')} for {asked}")
@@ -184,8 +192,8 @@ class BlobLookup(ByDigest[Location, Stat, Found]):
         return (await self.find(version)).content.stat.size
 
     async def _find(self, version: ContentVersion[Stat | None]) -> Found:
-        finder, host = self._context.blob_finder, self._location.host
-        find = partial(finder.find, self._location, reported=version.details)
+        finder, host = self._context.blob_finder, self.location.host
+        find = partial(finder.find, self.location, reported=version.details)
         if finder.cache.get(ContentKey.apart(self._digest, host)) is not None:
             return _unproven(await find(apart=host))
         facts = self._context.authorizer.facts
@@ -329,10 +337,7 @@ class FileLookup(UpstreamLookup[ResolvedFile]):
         self, asked: FileAtUrl, resolution: Resolution, key: ContentKey | None
     ) -> ContentVersion[ResolvedFile]:
         response_date = self._blob_finder.resolver.response_date(resolution)
-        may_be_page = is_html(resolution.media_type)
-        return ContentVersion(
-            key, ResolvedFile(asked, resolution), response_date=response_date, may_be_page=may_be_page
-        )
+        return ContentVersion(key, ResolvedFile(asked, resolution), response_date=response_date)
 
 
 def _seen_for_blob(stat: Stat) -> Seen:

@@ -8,6 +8,7 @@ from typing import Any, Final
 from urllib.parse import urlsplit
 
 from app.access.checks.lookups import BlobLookup, ByDigest, FileLookup, LookupContext, ManifestLookup, ResolvedFile
+from app.access.outages import BLOB_SECONDS, MANIFEST_SECONDS
 from app.access.repositories import Repositories, scope_of
 from app.access.request import AccessRequest, ContentVersion
 from app.access.rules.decision import ANONYMOUS, Identity
@@ -117,6 +118,7 @@ class Requests:
             client=client,
             identities=list(dict.fromkeys(identities)),
             digest_version=digest_version,
+            silent_seconds=MANIFEST_SECONDS if isinstance(location, ManifestInRegistry) else BLOB_SECONDS,
         )
 
 

@@ -4,6 +4,7 @@ The request for a tag begins a pull, and the registry's response is the client's
 nothing: its manifest must still pass the authorizer.
 """
 
+import time
 from collections.abc import Collection, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, replace
@@ -14,7 +15,7 @@ from typing import Any
 from app.access.checks.authorizer import with_node_credential
 from app.access.checks.lookups import AtRegistry
 from app.access.checks.requests import Requests, in_repository
-from app.access.outages import SILENT_IMAGE_SECONDS, Fallback, NoUsableResponse, OutageDetector, PullStep
+from app.access.outages import MANIFEST_SECONDS, Fallback, NoUsableResponse, OutageDetector, Waiter
 from app.access.repositories import scope_of
 from app.access.request import AccessRequest, ContentVersion, KeptTag, UpstreamLookup
 from app.access.rules.decision import ANONYMOUS, Denied, Identity, is_refusal, outcome_of
@@ -24,7 +25,7 @@ from app.content.keyed_hash import KeyedHash
 from app.content.location import Login, ManifestInRegistry
 from app.content.names import Name, Resolution
 from app.content.requester import Requester
-from app.errors import ContentUnknown, PeerdError, SourceLied, UpstreamDenied, UpstreamDown, anew
+from app.errors import ContentUnknown, PeerdError, SourceLied, UnknownWithoutLogin, UpstreamDenied, UpstreamDown
 from app.resolver.manifests import by_digest
 
 
@@ -64,36 +65,42 @@ class ResolvedTag:
 
 
 class TagLookup(AtRegistry[ManifestInRegistry, Resolution]):
-    """The lookup for a tag."""
+    """The lookup for a tag. `missing_for` says when the registry itself has responded to each identity with 404."""
 
     def __init__(self, requests: Requests, tag: ManifestInRegistry, staleness: Staleness) -> None:
         super().__init__(requests.context, tag)
         self._requests = requests
         self._staleness = staleness
+        self.missing_for: dict[Identity, float] = {}
 
     async def ask(self, identity: Identity, login: Login) -> ContentVersion[Resolution]:
         """Resolve the tag with `identity`. Raises if the request fails."""
-        node = await self.node_identity()
-        found = await self._context.manifests.resolve(
-            self._asked(identity, login),
-            as_node=identity.is_node,
-            shows_deletion=identity == (node or ANONYMOUS),
-        )
+        try:
+            found = await self._context.manifests.resolve(self._asked(identity, login))
+        except ContentUnknown as error:
+            if not isinstance(error, UnknownWithoutLogin):
+                self.missing_for[identity] = time.time()
+            raise
         if found.digest is None:
-            raise ContentUnknown(f"{self._location} was resolved without a digest")
+            raise ContentUnknown(f"{self.location} was resolved without a digest")
         response_date = self._context.blob_finder.resolver.response_date(found)
         return ContentVersion(ContentKey.of_digest(found.digest), found, found.size, response_date)
 
+    async def last_key(self) -> ContentKey | None:
+        """See `UpstreamLookup`."""
+        known = await self._context.manifests.last_seen(self.location)
+        return None if known is None or known.digest is None else ContentKey.of_digest(known.digest)
+
     def by_digest(self, version: ContentVersion[Resolution]) -> tuple[AccessRequest[Any], UpstreamLookup[Any]]:
         """See `UpstreamLookup`. The tag is left out, because anonymous requests may get another image under it."""
-        return self._requests.manifest(replace(self._location, reference=version.details.digest or ""))
+        return self._requests.manifest(replace(self.location, reference=version.details.digest or "", as_node=False))
 
     def error_for(self, client: Identity, errors: Mapping[Identity, PeerdError]) -> PeerdError:
         """Prefer what the node credential has got, which shows whether the tag is gone, to the client's denial."""
         of_node = next((error for identity, error in errors.items() if identity.is_node), None)
         if of_node is None or (client != ANONYMOUS and isinstance(of_node, UpstreamDenied)):
             return errors[client]
-        may_log_in = self._location.can_log_in and isinstance(errors[client], UpstreamDenied)
+        may_log_in = self.location.can_log_in and isinstance(errors[client], UpstreamDenied)
         if may_log_in and isinstance(of_node, ContentUnknown) and not self._takes_404_for_deletion():
             return errors[client]
         return of_node
@@ -104,7 +111,7 @@ class TagLookup(AtRegistry[ManifestInRegistry, Resolution]):
         The 404 may be a denial, so the client should first get the chance to send its own secret. Only as a last resort
         does it get the kept image, or learn that the tag is gone, and only if nodes have had access to the repository.
         """
-        scope, authorizer = scope_of(self._location), self._context.authorizer
+        scope, authorizer = scope_of(self.location), self._context.authorizer
         had_access = bool(authorizer.kept.keepers(scope)) or authorizer.facts.of(scope).is_member(THIS_NODE)
         return self._staleness.is_last_resort and had_access
 
@@ -126,17 +133,24 @@ class Tags:
         Otherwise upstream's error is raised.
         """
         request = self._hash.of(repr((str(tag), tag.authorization, tag.can_log_in)))
-        ask = partial(self._current, tag, staleness)
-        step = PullStep(self._authorizer.pull_of(tag), is_first=True)
-        return await self._outages.result_or_fallback(request, tag, ask, partial(self._fallback, tag, staleness), step)
+        ask, find_fallback = partial(self._current, tag, staleness), partial(self._fallback, tag, staleness)
+        return await self._outages.result_or_fallback(
+            Waiter(request, self._authorizer.client_of(tag)), tag, ask, find_fallback
+        )
 
     # Asking upstream
 
     async def _current(self, tag: ManifestInRegistry, staleness: Staleness) -> ResolvedTag:
         try:
             return ResolvedTag(await self._ask(tag, staleness))
-        except ContentUnknown as error:
+        except (ContentUnknown, UpstreamDenied) as error:
             if not staleness.is_last_resort or (kept := await self._kept(tag)) is None:
+                raise
+            key = ContentKey.of_digest(kept.resolution.digest) if kept.resolution.digest else None
+            request = in_repository(tag, Identity(tag.authorization))
+            if isinstance(error, UpstreamDenied) and not await self._authorizer.refusals.stays_public(
+                request, key, error
+            ):
                 raise
             return ResolvedTag(kept.resolution, error)
         except NoUsableResponse as failure:
@@ -145,27 +159,31 @@ class Tags:
                 return ResolvedTag(await self._newest(tag, kept), cause)
             raise NoUsableResponse(cause, is_outage=isinstance(cause, UpstreamDown)) from None
 
-    def _begin_pull(self, tag: ManifestInRegistry, staleness: Staleness) -> tuple[AccessRequest[Resolution], TagLookup]:
-        request = replace(in_repository(tag, Identity(tag.authorization)), begins_pull=True)
-        return request, TagLookup(self._requests, tag, staleness)
-
     async def _ask(self, tag: ManifestInRegistry, staleness: Staleness) -> Resolution:
-        request, lookup = self._begin_pull(tag, staleness)
+        request = replace(in_repository(tag, Identity(tag.authorization)), begins_pull=True)
+        lookup = TagLookup(self._requests, tag, staleness)
         try:
             return (await self._authorizer.ask(await with_node_credential(request, lookup), lookup)).details
         except (PeerdError, NoUsableResponse) as failure:
             error = failure.error if isinstance(failure, NoUsableResponse) else failure
             if isinstance(error, SourceLied) or (is_refusal(error) and outcome_of(error) is not Outcome.DENIED):
-                await self._ask_for_last_manifest(tag)
+                await self._heed_refusal(tag, lookup.missing_for)
             raise
 
-    async def _ask_for_last_manifest(self, tag: ManifestInRegistry) -> None:
-        """Find out whether a refusal is about the tag alone, or about the image that the tag has last referred to."""
-        if self._manifests.pull_through and (known := await self._manifests.last_seen(tag)):
-            request, lookup = self._requests.manifest(replace(tag, reference=known.digest or "", can_log_in=False))
-            request = replace(request, identities=[request.client], begins_pull=True)
-            with suppress(PeerdError, NoUsableResponse):
-                await self._authorizer.ask(await with_node_credential(request, lookup), lookup)
+    async def _heed_refusal(self, tag: ManifestInRegistry, missing_for: Mapping[Identity, float]) -> None:
+        """Record a deleted tag, and find out whether the refusal also concerns the image that the tag has referred to.
+
+        A registry may hide a tag behind a 404. So that is an answer only to an identity that had this tag.
+        """
+        if not self._manifests.pull_through or (known := await self._manifests.last_seen(tag)) is None:
+            return
+        request, lookup = self._requests.manifest(replace(tag, reference=known.digest or "", can_log_in=False))
+        for identity, at in missing_for.items() if tag.requester is Requester.NODE else ():
+            if await self._authorizer.fallbacks.had(request, identity, lookup.key):
+                await self._manifests.note_deleted(tag, at)
+        request = replace(request, identities=[request.client], begins_pull=True)
+        with suppress(PeerdError, NoUsableResponse):
+            await self._authorizer.ask(await with_node_credential(request, lookup), lookup)
 
     # Stale tags
 
@@ -174,46 +192,38 @@ class Tags:
         is_kept = kept is not None and kept.was_named
         if not (staleness.is_last_resort or is_kept):
             return None
-        if (known := await (self._newest(tag, kept) if kept else self._last_known(tag))) is None:
+        if (known := await (self._newest(tag, kept) if kept else self._answer_for(tag))) is None:
             is_imported = tag.requester is Requester.NODE and await self._manifests.is_imported(tag)
             return Denied.IMPORT if is_imported else None
 
         async def serve(reason: PeerdError) -> ResolvedTag:
-            if await self._is_account_locked(tag, staleness):
-                raise anew(reason)
             return ResolvedTag(known, reason)
 
         # Other clients need a real outage, because after a 429 the node's runtime may still get the current tag with
         # its own login.
         is_any_failure_enough = staleness is Staleness.ALWAYS or (kept is not None and tag.requester is Requester.POD)
-        return Fallback(serve, SILENT_IMAGE_SECONDS, not is_any_failure_enough, is_reusable=False, is_kept=is_kept)
-
-    async def _is_account_locked(self, tag: ManifestInRegistry, staleness: Staleness) -> bool:
-        """Return whether only the client's login fails, while the node credential would get it the stale manifest."""
-        request, lookup = self._begin_pull(tag, staleness)
-        if await lookup.node_identity() is None:
-            return False
-        return await self._authorizer.fallbacks.fails_for_account(request, lookup, request.client)
+        return Fallback(serve, MANIFEST_SECONDS, not is_any_failure_enough, is_reusable=False, accepts_silence=True)
 
     async def _kept(self, tag: ManifestInRegistry) -> KeptTag | None:
         return await self._authorizer.kept_version(Name.of_tag(tag.registry, tag.repository, str(tag.reference)))
 
     async def _last_known(self, tag: ManifestInRegistry) -> Resolution | None:
-        async def is_wanted(found: Resolution) -> bool:
-            # A client that has yet to log in must get a challenge for the newest version, and not an older public one.
-            return tag.can_log_in or await self._may_read(tag, found)
+        return await self._manifests.last_known(tag, partial(self._is_here, tag))
 
-        return await self._manifests.last_whole(tag, partial(self._is_here, tag), is_wanted)
+    async def _answer_for(self, tag: ManifestInRegistry) -> Resolution | None:
+        """Return the tag's last known version, unless the registry may have another image for this client."""
+        known = await self._last_known(tag)
+        if known is None or known.digest is None or tag.authorization is None:
+            return known
+        request, lookup = self._requests.manifest(by_digest(tag, known.digest))
+        return None if await self._authorizer.fallbacks.is_for_strangers(request, lookup.key) else known
 
     async def _newest(self, tag: ManifestInRegistry, kept_tag: KeptTag) -> Resolution:
         """Return the version to serve for a kept tag in an outage: the kept version, or a newer available one."""
-        kept = kept_tag.resolution
-        if kept_tag.is_pinned:
-            return await self._last_known(tag) or kept
-        is_here = partial(self._is_here, tag)
-        if (seen := await self._manifests.last_known(tag, is_here)) is None:
-            return kept
-        if kept.seen_at and seen.digest != kept.digest and not await is_here(seen):
+        kept, seen = kept_tag.resolution, await self._last_known(tag)
+        if seen is None or kept_tag.is_pinned:
+            return seen or kept
+        if kept.seen_at and seen.digest != kept.digest and not await self._is_here(tag, seen):
             return kept  # A newer version may be complete only for another platform.
         return max(seen, kept, key=lambda one: one.seen_at)
 

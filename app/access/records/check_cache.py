@@ -17,10 +17,14 @@ from app.content.key import ContentKey
 from app.content.keyed_hash import KeyedHash
 from app.content.location import FileAtUrl
 from app.content.names import Name
+from app.content.pull_token import PullToken
 from app.content.requester import Requester
-from app.errors import PeerdError
+from app.errors import LoginDenied, PeerdError, UpstreamDenied
 
 RESULTS_MAX = 16_384
+
+DENIED_PULL_SECONDS = 60.0
+"""How long a denied login is not repeated for the same pull."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -78,10 +82,6 @@ class CheckCache:
         allowed_at = self._last_allowed(request, identity)
         return self.clock() - allowed_at < seconds and not self._is_ended(request, identity, allowed_at)
 
-    def is_just_refused(self, request: AccessRequest[Any], identity: Identity, seconds: float) -> bool:
-        """Return whether upstream has refused an identity something in the request's scope within `seconds`."""
-        return self.clock() - self._refused_at.get(self.pull(request.scope, identity), -math.inf) < seconds
-
     def put(self, request: AccessRequest[Any], identity: Identity, result: CheckResult, *, requested_at: float) -> None:
         """Cache the result of an access check that was sent at `requested_at`, on this cache's clock."""
         self._table(request)[self.request(request, identity)] = requested_at, result
@@ -91,10 +91,35 @@ class CheckCache:
         key = self.pull(request.scope, identity), request.location.requester
         self._allowed_at[key] = max(requested_at, self._allowed_at.get(key, -math.inf))
 
-    def note_refused(self, request: AccessRequest[Any], identity: Identity) -> None:
+    def note_refused(self, request: AccessRequest[Any], identity: Identity, error: PeerdError) -> None:
         """End all authorizations that are cached so far for an identity in the scopes of a request."""
         for scope in request.scopes:
             self._refused_at[self.pull(scope, identity)] = self.clock()
+        token = PullToken.of(identity.secret)
+        if token is not None and isinstance(error, LoginDenied):
+            for nonce in (token.nonce, ""):
+                self._of_registries[self._login(request, identity, nonce)] = self.clock(), error
+        elif token is None and request.is_in_registry and isinstance(error, UpstreamDenied) and error.status == 401:
+            self._of_registries[self._login(request, identity, "")] = self.clock(), error
+
+    def repeated_denial(self, request: AccessRequest[Any], identity: Identity, seconds: float) -> PeerdError | None:
+        """Return a registry's last 401 for an identity in this repository, if another request would only repeat it.
+
+        Registries lock an account or an address after a few failed logins. So a pull's denied login is not repeated for
+        that pull, nor for containerd's next attempt at it. Any other 401 lasts for `seconds`, or until a pull begins.
+        """
+        if (token := PullToken.of(identity.secret)) is not None:
+            nonce, seconds = "" if token.is_retry else token.nonce, DENIED_PULL_SECONDS
+        elif request.begins_pull or identity.authorization is not None:
+            return None
+        else:
+            nonce = ""
+        denied_at, error = self._of_registries.get(self._login(request, identity, nonce), (-math.inf, None))
+        is_current = max(self.clock() - seconds, self._last_allowed(request, identity)) < denied_at
+        return error if is_current and isinstance(error, PeerdError) else None
+
+    def _login(self, request: AccessRequest[Any], identity: Identity, nonce: str) -> bytes:
+        return self._key(request.location.requester.cache_key("login", request.scope.identity, nonce), identity)
 
     def _last_allowed(self, request: AccessRequest[Any], identity: Identity) -> float:
         return self._allowed_at.get((self.pull(request.scope, identity), request.location.requester), -math.inf)

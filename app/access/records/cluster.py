@@ -11,7 +11,7 @@ from app.access.records.local import LocalFacts
 from app.access.records.peers import Peers, Question, Report
 from app.access.records.principals import PrincipalNames
 from app.access.records.replication import Replication
-from app.access.records.store import now_ms
+from app.access.records.store import now_ms, rejected
 from app.access.repositories import scope_of
 from app.access.request import AccessRequest, ContentVersion, Kept
 from app.access.rules.decision import ANONYMOUS, Allowed, Identity, Knowledge, Principals, is_denied
@@ -19,6 +19,7 @@ from app.access.rules.facts import (
     ALLOWING,
     DENYING,
     IMPORTER,
+    LOGIN_USER,
     MEMBERSHIP,
     PUBLIC,
     SOME_CREDENTIAL,
@@ -135,11 +136,31 @@ class ClusterFacts:
     async def client_in(
         self, request: AccessRequest[Any], key: ContentKey, identity: Identity, known: Knowledge
     ) -> Principals:
-        """Return the principals of an identity, and add to `known` their facts whose scope was unknown so far."""
+        """Return the principals of an identity, and add to `known` what other scopes say about them."""
         client = await self.principals(request, identity)
         for fact in self.local.place(request.scope, client.current, key):
             known.facts.add(fact)
+        if client.login is not None and (date := await self._rejected_at(request, key, *client.login)) is not None:
+            known.facts.add(Verdict(client.presented, Outcome.DENIED, date, client.user))
         return client
+
+    async def _rejected_at(
+        self, request: AccessRequest[Any], key: ContentKey, login: Name, principal: str
+    ) -> int | None:
+        """Return when a registry has rejected a password itself, unless it has accepted that password since."""
+        if self.of(login).denies(principal) or self.peers.knowing(login, rejected(principal)):
+            question = Question(login, key, request.location.host, is_for_outage=True)
+            for subject in (rejected(principal), principal):
+                self._store.add(
+                    login, Facts((await self.peers.reports_on(question, subject)).facts).verdicts(principal)
+                )
+        known = self.of(login)
+        return known.date(principal, DENYING) if known.denies(principal) else None
+
+    def may_be_allowed(self, scope: Name, principal: str) -> bool:
+        """Return whether this node knows a principal to be allowed, or gossip says that a peer does."""
+        known = self.of(scope)
+        return known.allows(principal) or (not known.denies(principal) and bool(self.peers.knowing(scope, principal)))
 
     async def add_verdicts(
         self, request: AccessRequest[Any], key: ContentKey, client: Principals, known: Knowledge
@@ -205,40 +226,49 @@ class ClusterFacts:
         self, request: AccessRequest[Any], identity: Identity, version: ContentVersion[Any], date: int
     ) -> None:
         """Record that upstream has authorized an identity to read a version."""
-        scope = request.scope
-        if version.key is None and (version.may_be_page or not self.of(scope)):
+        if version.key is None:  # It may be a maintenance page, and nothing could be served by it.
             return
-        client = await self.principals(request, identity, is_accepted=True)
-        known = self.of(scope)
-        content = "" if version.key is None else content_id(version.key)
+        scope, content = request.scope, content_id(version.key)
+        client, known = await self.principals(request, identity, is_accepted=True), self.of(scope)
         # A login page may pass for a blob that no node has, so the response for a blob says nothing about other
         # content.
         is_about_scope = request.digest_version is None or isinstance(request.location, ManifestInRegistry)
         needed_credential = identity != ANONYMOUS and (known.denies(PUBLIC) or known.shown(content, PUBLIC) is None)
-        outcome = Outcome.MEMBER if content and is_about_scope and needed_credential else Outcome.ALLOWED
-        # Only keepers can tell an HTML file from a maintenance page. Without a date, its verdict ends no denial.
-        is_in_doubt = version.may_be_page and scope not in self._kept.scopes()
-        facts: list[Fact] = [
-            Verdict(one, outcome, UNDATED if is_in_doubt else date, client.user) for one in client.current
-        ]
-        was_refused = is_denied(Knowledge(content=content, facts=known), client)
-        if content:
-            host = self.local.host_id(request.location.host) if request.digest_version is not None else ""
-            viewers = list(client.current)
-            if request.is_in_registry and identity != ANONYMOUS:
-                is_member = outcome is Outcome.MEMBER or known.is_member(client.presented)
-                viewers = [SOME_CREDENTIAL, *(() if is_member and not was_refused else viewers)]
-            facts += [Contains(content, one, date, version.size, host) for one in viewers]
-            if request.location.requester is Requester.POD:
-                facts.append(Contains(content, client.presented, date, to_pod=True))
-        is_private_file = content and needed_credential and not version.may_be_page
-        shows_access = is_private_file and request.parent and not request.parent.may_stay_public
-        if shows_access and client.parent is not None and self.of(request.repository).denies(client.parent):
-            self._store.add(request.repository, [Verdict(client.parent, Outcome.ALLOWED, date, client.user)])
-            self.replication.note_news(request.repository)
+        outcome = Outcome.MEMBER if is_about_scope and needed_credential else Outcome.ALLOWED
+        of_parent = self.of(request.repository) if request.parent else Facts()
+        was_refused = is_denied(Knowledge(content=content, facts=known, of_parent=of_parent), client)
+        host = self.local.host_id(request.location.host) if request.digest_version is not None else ""
+        viewers = list(client.current)
+        if request.is_in_registry and identity != ANONYMOUS:
+            is_member = outcome is Outcome.MEMBER or known.is_member(client.presented)
+            viewers = [SOME_CREDENTIAL, *(() if is_member and not was_refused else viewers)]
+        facts: list[Fact] = [Verdict(one, outcome, date, client.user) for one in client.current]
+        facts += [Contains(content, one, date, version.size, host) for one in viewers]
+        if request.location.requester is Requester.POD:
+            facts.append(Contains(content, client.presented, date, to_pod=True))
+        if outcome is Outcome.MEMBER:  # For a public image, a registry may ignore the password.
+            self._record_accepted(client, date)
         is_news = identity != ANONYMOUS or was_refused or request.location.requester is Requester.POD
         if self._store.add(scope, facts if was_refused else _without_renewals(known, facts)) and is_news:
             self.replication.note_news(scope)
+
+    def _record_accepted(self, client: Principals, date: int) -> None:
+        if client.login is not None:
+            login, principal = client.login
+            accepted = [Verdict(principal, Outcome.ALLOWED, date, LOGIN_USER)]
+            self._store.add(
+                login, accepted if self.of(login).denies(principal) else _without_renewals(self.of(login), accepted)
+            )
+
+    async def record_rejected(self, request: AccessRequest[Any], login: Name, principal: str) -> None:
+        """Record that a registry has rejected a password itself, which it had accepted before.
+
+        This is sent to the nodes that know the password as accepted, and to the keepers of the registry's images.
+        """
+        verdicts = (Outcome.ALLOWED, UNDATED), (Outcome.DENIED, now_ms())
+        self._store.add(login, [Verdict(principal, outcome, date, LOGIN_USER) for outcome, date in verdicts])
+        kept = (scope for scope, image in self._kept.scopes().items() if image and image.host == request.location.host)
+        await self.replication.tell_denial(login, principal, is_new=True, kept=kept)
 
     async def record_refusal(
         self,
@@ -299,6 +329,7 @@ class ClusterFacts:
                 )
                 for one in filter(known.denies, client.current)
             )
+            self._record_accepted(client, date)
             if self._store.add(request.scope, list(ended)):
                 self.replication.note_news(request.scope)
 

@@ -34,7 +34,7 @@ UNSAVED_MAX = 4096
 """How many lines that the disk has refused wait for the next write."""
 
 _SCOPED: Final = TypeAdapter(Scoped)
-_SEALED: Final = re.compile(rb"(.*)(?:~|(?<=]).)(.{8})", re.DOTALL)  # The `~` itself may be damaged.
+_SEALED: Final = re.compile(rb"(.*)(?:~|(?<=]).)(.{8}).?", re.DOTALL)  # The `~` or the line end may be damaged.
 _HASH: Final = re.compile(rb"[0-9a-f]{32,64}")
 
 
@@ -66,7 +66,8 @@ class FactFiles:
                 with suppress(OSError):
                     data = path.read_bytes()
                     self._count(path, len(data))
-                    lines += data.splitlines() or [os.fsencode(path.name)]
+                    # A power loss can leave zeros in place of the last append.
+                    lines += filter(None, data.rstrip(b"\0").splitlines() or [os.fsencode(path.name)])
         self.lines = len(lines)
         found, doubtful = [], set[str]()
         for sealed in filter(None, map(_SEALED.fullmatch, lines)):  # A line without a seal was cut short.
@@ -80,11 +81,18 @@ class FactFiles:
             (scope, fact) for scope, fact in found if not fact.is_grant or doubtful.isdisjoint((scope, fact.principal))
         ]
 
+    @property
+    def has_unsaved(self) -> bool:
+        """Whether the disk has refused facts, which the next `append` tries again."""
+        return bool(self._unsaved)
+
     def append(self, facts: Sequence[Scoped]) -> None:
         """Store new facts, and those that the disk has refused before."""
         is_retry = bool(self._unsaved)
         self._unsaved.extend(map(_line, facts))
-        data = b"".join(b"\n" + line for line in self._unsaved)  # The file may end with a line that was cut short.
+        if not self._unsaved:
+            return
+        data = b"\n".join([b"", *self._unsaved, b""])  # The file may end with a line that was cut short.
         try:
             self._folder.mkdir(parents=True, exist_ok=True)
             with self._own.open("ab") as file:

@@ -13,6 +13,7 @@ from app.access.rules.facts import (
     ABOUT_OWN_COPY,
     DOWNLOADER,
     IMPORTER,
+    KEPT_AS_PUBLIC,
     PUBLIC,
     SENDER,
     SOME_CREDENTIAL,
@@ -41,8 +42,9 @@ Images = Mapping[Name, Sequence[SharedImage]]
 class LocalFacts:
     """This node's part of what the cluster knows.
 
-    `images` returns the images that containerd has in each repository. `is_listed` returns whether an option lists a
-    registry. `listener` receives the keys that advertise the facts in gossip.
+    `images` returns the images that containerd has in each repository, and `knows_images` whether containerd has listed
+    them. `is_listed` returns whether an option lists a registry. `listener` receives the keys that advertise the facts
+    in gossip.
     """
 
     def __init__(
@@ -53,6 +55,7 @@ class LocalFacts:
         repositories: Repositories,
         *,
         is_listed: Callable[[str], bool],
+        knows_images: Callable[[], bool] = lambda: True,
         listener: KeyListener = NO_LISTENER,
     ) -> None:
         self.images = images
@@ -60,6 +63,7 @@ class LocalFacts:
         self._cache = cache
         self._kept = kept
         self._is_listed = is_listed
+        self._knows_images = knows_images
         self._indexed: Images = {}
         self._by_blob: Mapping[Digest, Sequence[tuple[Name, SharedImage]]] = {}
         self.store = FactStore(cache, self._in_use, listener=listener)
@@ -91,6 +95,8 @@ class LocalFacts:
         facts = list(filter(known.is_for_peers, facts)) if is_for_peer else facts
         if is_kept := self._kept.keeps(key, scope):
             facts.append(Contains(content, SOME_CREDENTIAL, UNDATED))
+        if is_kept and self._kept.keeps_as_public(key, scope):
+            facts.append(Contains(content, KEPT_AS_PUBLIC, UNDATED))
         if digest is None:
             return Report(tuple(facts), is_kept)
         facts += self._implied(question)
@@ -221,7 +227,9 @@ class LocalFacts:
             self.store.remove(UNKNOWN_SCOPE, [one for one in verdicts if one.is_grant])  # Or it could outlast a denial.
         return self.store.add(scope, found)
 
-    def _in_use(self) -> tuple[set[Name], set[str]]:
+    def _in_use(self) -> tuple[set[Name], set[str]] | None:
+        if not (self._knows_images() and self._kept.is_known()):
+            return None
         images = self.images()
         digests = {digest for some in images.values() for image in some for digest in image.blobs | image.absent}
         digests.update(filter(None, (entry.meta.digest for entry in self._cache)))

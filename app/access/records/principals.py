@@ -15,7 +15,7 @@ from app.access.rules.facts import PUBLIC
 from app.content.names import Name
 from app.content.pull_token import unwrapped
 from app.resolver.fingerprints import Fingerprints
-from app.upstream import Credential
+from app.upstream import Credential, normal_registry
 
 REPOSITORIES_MAX = 4096
 """For how many repositories a node remembers the hashes of its current and previous password."""
@@ -60,14 +60,31 @@ class PrincipalNames:
         fingerprint_at = partial(
             self._fingerprints.of, credential, is_accepted=is_accepted, requester=request.location.requester
         )
-        presented = principal_in(scope, await fingerprint_at(request.location.host), identity.signature)
+        fingerprint = await fingerprint_at(request.location.host)
+        presented, login = (
+            principal_in(scope, fingerprint, identity.signature),
+            _login_of(request, credential, fingerprint),
+        )
         if identity.is_own_node_credential:
             former = tuple(one for one in self._passwords.get(scope, ()) if one != presented)[:1]
             self._passwords[scope] = (presented, *former)
             is_provider = request.is_in_registry and Credential.from_basic(identity.secret) is None
-            return Principals(presented, PROVIDER_USER if is_provider else _NODE_USER, is_node=True, former=former)
+            return Principals(
+                presented, PROVIDER_USER if is_provider else _NODE_USER, is_node=True, former=former, login=login
+            )
         in_parent = None if parent is None else principal_in(parent.scope, await fingerprint_at(parent.host))
-        return Principals(presented, _user_of(request, identity), parent=in_parent)
+        return Principals(presented, _user_of(request, identity), parent=in_parent, login=login)
+
+
+def _login_of(request: AccessRequest[Any], credential: str, fingerprint: str) -> tuple[Name, str] | None:
+    """Return `Principals.login`. Each user has a scope, so that one user's passwords displace no others."""
+    if not request.is_in_registry or (password := Credential.from_basic(credential)) is None:
+        return None
+    host = normal_registry(request.location.host)
+    scope = Name.of_scope(
+        f"login at {host} as {hashlib.sha256(repr((host, password.username)).encode()).hexdigest()[:4]}"
+    )
+    return scope, principal_in(scope, fingerprint)
 
 
 def _user_of(request: AccessRequest[Any], identity: Identity) -> str:

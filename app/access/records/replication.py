@@ -4,12 +4,13 @@
 - Every node that knows a principal to be allowed gets its denial.
 
 Both use one exchange: a node sends its facts about a scope's principals, and gets those of the other node in return.
-A keeper stores them all. Any other node stores only those about principals of which it knows something already.
+A keeper stores them all. Any other node stores only those about logins, and about principals of which it knows
+something already.
 """
 
 import asyncio
 import time
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
@@ -18,7 +19,7 @@ from app.access.records.peers import Peers
 from app.access.records.store import FactStore
 from app.access.request import Kept
 from app.access.rules.decision import Identity
-from app.access.rules.facts import PUBLIC, Contains, Fact
+from app.access.rules.facts import PUBLIC, Contains, Fact, is_about_login
 from app.concurrency.single_flight import SingleFlight
 from app.concurrency.tasks import Tasks
 from app.content.names import Name
@@ -118,13 +119,19 @@ class Replication:
 
     def _take(self, scope: Name, theirs: Sequence[Fact], *, as_keeper: bool) -> None:
         known = self._store.of(scope)
-        self._store.add(scope, [one for one in theirs if as_keeper or known.verdicts(one.principal or "")])
+        self._store.add(
+            scope, [one for one in theirs if as_keeper or known.verdicts(one.principal or "") or is_about_login(one)]
+        )
 
     # Denials
 
-    async def tell_denial(self, scope: Name, principal: str, *, is_new: bool) -> None:
-        """Send a denial that this node has just stored to the nodes that need it. Wait briefly if it is new."""
-        if names := {*self._peers.knowing(scope, principal), *(self.keepers(scope) if is_new else ())}:
+    async def tell_denial(self, scope: Name, principal: str, *, is_new: bool, kept: Iterable[Name] = ()) -> None:
+        """Send a denial that this node has just stored to the nodes that need it. Wait briefly if it is new.
+
+        `kept` has further scopes whose keepers need it.
+        """
+        keepers = (name for one in (scope, *kept) for name in self.keepers(one))
+        if names := {*self._peers.knowing(scope, principal), *(keepers if is_new else ())}:
             self.note_news(scope)
             telling = self._tasks.create_task(self._tell(scope, principal, names), name="telling a denial")
             await asyncio.wait([telling], timeout=DENIAL_SECONDS if is_new else 0)

@@ -9,12 +9,15 @@ from app.access.records.fact_files import FactFiles, Scoped
 from app.access.rules.facts import (
     ALLOWING,
     DENYING,
+    KEPT_AS_PUBLIC,
     THIS_NODE,
     Contains,
     Fact,
     Facts,
     Outcome,
     Verdict,
+    is_about_login,
+    is_in_future,
     without_future,
 )
 from app.cache.advertised import NO_LISTENER, KeyListener
@@ -29,8 +32,17 @@ digests displace neither a grant nor a revocation, and files displace no images.
 
 _FACTS_PER_BLOCK = 4
 
-InUse = Callable[[], tuple[Collection[Name], Collection[str]]]
-"""Returns the scopes and the `content_id`s that this node needs facts about, because it has their content."""
+UNLISTED_FACTOR = 4
+"""The limit is this many times higher while the node does not know which facts are in use."""
+
+RETRY_SECONDS = 10.0
+"""How often the facts that the disk has refused are written again."""
+
+InUse = Callable[[], tuple[Collection[Name], Collection[str]] | None]
+"""Returns the scopes and the `content_id`s that this node needs facts about, because it has their content.
+
+Returns None until the node has containerd's images and the keep list.
+"""
 
 
 def now_ms() -> int:
@@ -45,6 +57,11 @@ def keys_of(scope: Name, subject: str) -> list[str]:
     chance, but hardly any matches both.
     """
     return [f"access:{number}:{scope.identity}:{subject}" for number in range(2)]
+
+
+def rejected(principal: str) -> str:
+    """Return the subject for `keys_of` which says that a node knows a password to be rejected at the login."""
+    return f"rejected {principal}"
 
 
 class FactStore:
@@ -66,7 +83,7 @@ class FactStore:
         self._denials: dict[tuple[Name, str], None] = {}
         self._files = FactFiles(cache)
         self._is_untidy = asyncio.Event()
-        self._has_revocation = asyncio.Event()
+        self._needs_sync = asyncio.Event()
         self._tidying = asyncio.Lock()
         stored = defaultdict(list)
         for identity, fact in self._files.read():
@@ -92,12 +109,15 @@ class FactStore:
 
     def add(self, scope: Name, facts: Iterable[Fact]) -> list[Fact]:
         """Store facts about a scope, and return those that are new or have a later date."""
+        facts = [one for one in facts if not (isinstance(one, Contains) and one.shown_to == KEPT_AS_PUBLIC)]
+        self._correct_dates(scope, facts)
         if added := self._change(scope, facts):
             self._files.append([(scope.identity, one) for one in added])
             if self._files.lines > self._tidy_at:
                 self._is_untidy.set()
-            if any(not one.is_grant and self.of(scope).was_allowed(one.principal or "") for one in added):
-                self._has_revocation.set()
+            has_revocation = any(not one.is_grant and self.of(scope).was_allowed(one.principal or "") for one in added)
+            if has_revocation or self._files.has_unsaved:
+                self._needs_sync.set()
         return added
 
     def remove(self, scope: Name, facts: Collection[Fact]) -> None:
@@ -119,16 +139,23 @@ class FactStore:
             await self._is_untidy.wait()
             await self._tidy()
 
-    async def sync_revocations(self) -> None:
-        """Sync the files after each revocation, so that a power loss does not undo it. Runs until cancelled.
+    async def sync(self) -> None:
+        """Sync the files after each revocation, and repeat the writes that the disk has refused, until cancelled.
 
-        No request waits for that, because a busy disk can take seconds.
+        A power loss must not undo a revocation. But no request waits for that, because a busy disk can take seconds.
         """
-        while True:
-            await self._has_revocation.wait()
-            self._has_revocation.clear()
-            async with self._tidying:
-                await self._files.sync()
+        try:
+            while True:
+                await self._needs_sync.wait()
+                self._needs_sync.clear()
+                async with self._tidying:
+                    self._files.append([])
+                    await self._files.sync()
+                if self._files.has_unsaved:
+                    await asyncio.sleep(RETRY_SECONDS)
+                    self._needs_sync.set()
+        finally:
+            self._files.append([])
 
     def _all(self) -> Iterator[Scoped]:
         return ((scope.identity, fact) for scope, known in self._scopes.items() for fact in known)
@@ -144,7 +171,9 @@ class FactStore:
 
     def _trim(self) -> None:
         """Delete the facts that are not in use and beyond the limit of their group, the least recent scopes first."""
-        scopes, contents = self._in_use()
+        in_use = self._in_use()
+        scopes, contents = in_use or ((), ())
+        limit = self._limit * (UNLISTED_FACTOR if in_use is None else 1)
         unused: defaultdict[tuple[Name, bool], list[Fact]] = defaultdict(list)
         for scope, known in self._scopes.items():
             is_used = scope in scopes or any(one.content in contents for one in known)
@@ -154,13 +183,12 @@ class FactStore:
         for (scope, is_made_up), facts in sorted(unused.items(), key=lambda item: -max(one.date for one in item[1])):
             group = () if is_made_up else _group(self._scopes[scope], facts)
             counts[group] += len(facts)
-            if counts[group] > self._limit:
+            if counts[group] > limit:
                 self._change(scope, removed=facts)
 
-    def _change(self, scope: Name, added: Iterable[Fact] = (), removed: Iterable[Fact] = ()) -> list[Fact]:
+    def _change(self, scope: Name, added: Collection[Fact] = (), removed: Iterable[Fact] = ()) -> list[Fact]:
         """Change the facts about a scope in memory, with all that is derived from them. Return the new facts."""
         known = self._scopes.setdefault(scope, Facts())
-        now = now_ms()
         before: dict[tuple[bool, str], tuple[bool, ...]] = {}
 
         def touch(fact: Fact) -> None:
@@ -168,10 +196,9 @@ class FactStore:
                 before[subject] = _state(known, subject)
 
         new = []
-        for fact in added:
+        for fact in without_future(added, now_ms()):
             touch(fact)
-            self._correct_dates(known, fact, now)
-            if known.add(fact := without_future(fact, now)):
+            if known.add(fact):
                 new.append(fact)
         has_grown = any(not is_content and not any(state) for (is_content, _), state in before.items())
         removed = {*removed, *(known.surplus() if has_grown and scope != UNKNOWN_SCOPE else ())}
@@ -185,13 +212,14 @@ class FactStore:
             del self._scopes[scope]
         return [one for one in new if one not in removed]
 
-    def _correct_dates(self, known: Facts, new: Fact, now: int) -> None:
-        """Correct the facts that a new fact must be compared with, if the clock has been set back since."""
-        for one in known.about(new.content) if new.content else known.verdicts(new.principal or ""):
-            if (corrected := without_future(one, now)) is not one:
-                known.remove(one)
-                known.add(corrected)
-                self._is_untidy.set()
+    def _correct_dates(self, scope: Name, new: Iterable[Fact]) -> None:
+        """Correct the facts that new facts must be compared with, if the clock has been set back since."""
+        known, now = self.of(scope), now_ms()
+        rivals = (known.about(one.content) if one.content else known.verdicts(one.principal or "") for one in new)
+        if any(is_in_future(one, now) for some in rivals for one in some):
+            facts = list(known)
+            self.remove(scope, facts)
+            self._change(scope, facts)
 
     def _derive(self, scope: Name, subject: tuple[bool, str], old: tuple[bool, ...], new: tuple[bool, ...]) -> None:
         is_content, name = subject
@@ -206,6 +234,8 @@ class FactStore:
             self._denials[scope, name] = None
         else:
             self._denials.pop((scope, name), None)
+        if not is_content and old[-1] != new[-1]:
+            (self._listener.advertise if new[-1] else self._listener.withdraw)(keys_of(scope, rejected(name)))
         if old[1:] != new[1:]:
             self.revision += 1
         if old[0] != new[0] and name != THIS_NODE:
@@ -233,7 +263,11 @@ def _subject(fact: Fact) -> tuple[bool, str]:
 
 
 def _state(known: Facts, subject: tuple[bool, str]) -> tuple[bool, ...]:
-    """Return whether to advertise a content or principal, whether it is denied or refused, and whether it is known."""
+    """Return whether to advertise a content or principal, and what else is derived from its facts.
+
+    For content, that is whether it was refused. For a principal, it is whether it is denied, refused, known at all, and
+    rejected at the login.
+    """
     is_content, name = subject
     if is_content:
         facts = known.about(name)
@@ -241,4 +275,5 @@ def _state(known: Facts, subject: tuple[bool, str]) -> tuple[bool, ...]:
             isinstance(one, Verdict) for one in facts
         )
     is_refused = known.date(name, (Outcome.REFUSED, Outcome.MISSING)) > known.date(name, ALLOWING)
-    return known.allows(name), known.denies(name), is_refused, bool(known.verdicts(name))
+    is_rejected = known.denies(name) and any(map(is_about_login, known.verdicts(name)))
+    return known.allows(name), known.denies(name), is_refused, bool(known.verdicts(name)), is_rejected

@@ -14,6 +14,7 @@ from app.access.rules.facts import (
     ALLOWING,
     DENYING,
     IMPORTER,
+    KEPT_AS_PUBLIC,
     PUBLIC,
     SOME_CREDENTIAL,
     THIS_NODE,
@@ -24,9 +25,19 @@ from app.access.rules.facts import (
     Verdict,
 )
 from app.content.file_headers import Fields, credential_of
+from app.content.names import Name
 from app.content.pull_token import unwrapped
 from app.content.signature_expiry import expires_at
-from app.errors import ContentUnknown, PeerdError, UpstreamBlocked, UpstreamDenied, UpstreamRejected
+from app.errors import (
+    ContentUnknown,
+    PeerdError,
+    SourceLied,
+    UpstreamBlocked,
+    UpstreamDenied,
+    UpstreamRejected,
+    UpstreamUnavailable,
+    UpstreamUntrusted,
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -99,6 +110,7 @@ class Principals:
         is_node: whether the identity is the node credential, so that the facts about `THIS_NODE` apply too.
         former: the principal of the node's previous password. For a while after a change, keepers know only that one.
         parent: the principal in the parent repository, if the request is for a URL that belongs to one.
+        login: for a registry's password, the scope of the verdicts on the login itself, and the principal there.
     """
 
     presented: str
@@ -106,6 +118,7 @@ class Principals:
     is_node: bool = False
     former: tuple[str, ...] = ()
     parent: str | None = None
+    login: tuple[Name, str] | None = None
 
     @property
     def current(self) -> tuple[str, ...]:
@@ -121,6 +134,7 @@ class Knowledge:
         content: its `content_id`.
         facts: what nodes know about the request's scope.
         of_parent: what they know about the repository to which the requested URL belongs.
+        is_image: whether the content is a blob or manifest on `/v2`, and not a file or model.
         is_kept: whether a keeper keeps the content.
         is_public: whether the version is known to be a response to an anonymous request, without a fact.
         is_deleted: whether upstream has deleted this part of a kept image, so that a 404 for it was no denial.
@@ -133,6 +147,7 @@ class Knowledge:
     content: str
     facts: Facts
     of_parent: Facts = field(default_factory=Facts)
+    is_image: bool = True
     is_kept: bool = False
     is_public: bool = False
     is_deleted: bool = False
@@ -176,15 +191,19 @@ class Denied(StrEnum):
 Decision = Allowed | Denied
 
 
-def grant(facts: Facts, content: str, client: Principals) -> Contains | None:
+def grant(facts: Facts, content: str, client: Principals, *, after: int = -1) -> Contains | None:
     """Return the newest proof that a scope contains the content for a client that is allowed there, or None.
 
-    A principal may read what upstream has shown to it, or to anonymous requests. A member may read all of the scope.
+    A principal may read what upstream has shown to it, or to anonymous requests, after the date `after`. A member may
+    read all of the scope.
     """
-    viewers = set()
+    proofs = []
     for principal in filter(facts.allows, (*client.current, *client.former)):
-        viewers |= {principal, PUBLIC, SOME_CREDENTIAL} if facts.is_member(principal) else {principal, PUBLIC}
-    return max(filter(None, (facts.shown(content, one) for one in viewers)), key=lambda one: one.date, default=None)
+        shown = (facts.shown(content, one) for one in (principal, PUBLIC))
+        proofs += [one for one in shown if one is not None and one.date > after]
+        if facts.is_member(principal) and (proof := facts.shown(content, SOME_CREDENTIAL)):
+            proofs.append(proof)
+    return max(proofs, key=lambda one: one.date, default=None)
 
 
 def decide(known: Knowledge, client: Principals, *, is_pod: bool = False) -> Decision:
@@ -193,13 +212,14 @@ def decide(known: Knowledge, client: Principals, *, is_pod: bool = False) -> Dec
     is_anonymous = client.presented == PUBLIC
     if is_pod and facts.shown(content, client.presented, to_pod=True) is None:
         return Denied.UNKNOWN  # The node may reach hosts that pods may not, and may send a client certificate.
+    after = _voided_until(known, client)
     if is_denied(known, client):
         denied = Denied.ANONYMOUS if is_anonymous else Denied.CREDENTIAL
-    elif (proof := grant(facts, content, client)) or (
-        client.parent is not None and (proof := grant(known.of_parent, content, Principals(client.parent)))
+    elif (proof := _kept_as_public(known, client) or grant(facts, content, client, after=after)) or (
+        client.parent is not None and (proof := grant(known.of_parent, content, Principals(client.parent), after=after))
     ):
         return Allowed(proof)
-    elif known.is_public and is_anonymous:
+    elif known.is_public and is_anonymous and after < UNDATED:
         return Allowed()
     elif known.shares_imports and (proof := facts.shown(content, IMPORTER)) and _may_read_imports(facts, client):
         return Allowed(proof, needs_outage=is_anonymous)
@@ -214,14 +234,14 @@ def current_proof(
     """Return the fact by which a client with a fresh verdict gets content without another request, or None.
 
     `is_checked` says that the verdict was given for this very content. Otherwise the content must be public, or the
-    client must have been a member after the date `fresh_since`: a former member may still get a public manifest. No
-    membership covers a manifest, because a registry may block one of an index, as Harbor does for a vulnerable image.
+    client must have been a member after the date `fresh_since`: a former member may still get a public manifest.
+    Neither covers a manifest, because a registry may block one of an index, as Harbor does for a vulnerable image.
     """
     decision = decide(known, client)
     if isinstance(decision, Denied) or decision.proof is None or decision.proof.date == UNDATED:
         return None
     is_member = known.facts.date(client.presented, [Outcome.MEMBER]) > fresh_since
-    is_covered = is_checked or (is_member and not is_manifest) or known.facts.shown(known.content, PUBLIC)
+    is_covered = is_checked or (not is_manifest and (is_member or known.facts.shown(known.content, PUBLIC)))
     return decision.proof if is_covered else None
 
 
@@ -236,12 +256,12 @@ def _is_only_imported(known: Knowledge) -> bool:
     return known.shares_imports and not is_at_upstream and known.facts.shown(known.content, IMPORTER) is not None
 
 
-def is_denied(known: Knowledge, client: Principals) -> bool:
-    """Return whether upstream's newest response to a client, about the scope or about the content, was a refusal."""
-    facts = known.facts
-    parent, of_parent = client.parent or "", known.of_parent
-    if of_parent.denies(parent) and of_parent.date(parent, DENYING) >= facts.date(client.presented, ALLOWING):
-        return True
+def _kept_as_public(known: Knowledge, client: Principals) -> Contains | None:
+    return known.facts.shown(known.content, KEPT_AS_PUBLIC) if client.presented == PUBLIC else None
+
+
+def _refusing(known: Knowledge, client: Principals) -> set[Outcome]:
+    """Return the outcomes, other than denials, that count against a client."""
     # A keeper would take a 404 for the node credential for a deletion, but an outage may have begun before it could
     # ask.
     is_excused = (
@@ -250,7 +270,28 @@ def is_denied(known: Knowledge, client: Principals) -> bool:
         or (client.presented == PUBLIC and known.is_ready)
         or _is_only_imported(known)
     )
-    refusing = {Outcome.REFUSED} if is_excused else {Outcome.REFUSED, Outcome.MISSING}
+    return {Outcome.REFUSED} if is_excused else {Outcome.REFUSED, Outcome.MISSING}
+
+
+def _voided_until(known: Knowledge, client: Principals) -> int:
+    """Return the date of a client's last refusal for a file or model, or -1. Earlier proofs are void.
+
+    Nothing tells a file from a maintenance page with status 200, so a response after a refusal proves only itself.
+    """
+    if known.is_image:
+        return -1
+    own = known.facts.date(client.presented, DENYING | _refusing(known, client))
+    return max(own, known.of_parent.date(client.parent or "", DENYING))
+
+
+def is_denied(known: Knowledge, client: Principals) -> bool:
+    """Return whether upstream's newest response to a client, about the scope or about the content, was a refusal."""
+    if _kept_as_public(known, client):
+        return False
+    facts, refusing = known.facts, _refusing(known, client)
+    parent, of_parent = client.parent or "", known.of_parent
+    if of_parent.denies(parent) and of_parent.date(parent, DENYING) >= facts.date(client.presented, ALLOWING):
+        return True
     for principal in client.current:
         if facts.denies(principal) or facts.date(principal, refusing) >= max(UNDATED, facts.date(principal, ALLOWING)):
             return True
@@ -265,6 +306,16 @@ def is_refusal(error: PeerdError) -> bool:
     """Return whether an error is upstream's own word on a request, and not a failure to respond."""
     is_about_request = isinstance(error, UpstreamDenied | UpstreamRejected | ContentUnknown)
     return is_about_request and not isinstance(error, UpstreamBlocked)
+
+
+def is_unanswered(error: PeerdError) -> bool:
+    """Return whether an error shows that upstream gives no usable response, so that the facts decide in its place.
+
+    A certificate that only peerd does not trust shows nothing: upstream may be responding to containerd.
+    """
+    if isinstance(error, UpstreamUntrusted):
+        return error.has_expired
+    return isinstance(error, UpstreamUnavailable | UpstreamBlocked | SourceLied)
 
 
 def outcome_of(error: PeerdError) -> Outcome:

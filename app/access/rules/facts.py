@@ -9,7 +9,7 @@ Facts are stored and sent as they are defined here, so a change of a field, a va
 
 import hashlib
 from collections import Counter
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
 from dataclasses import dataclass, replace
 from enum import StrEnum
 from itertools import chain
@@ -29,6 +29,10 @@ SOME_CREDENTIAL: Final = "credential"
 IMPORTER: Final = "import"
 """In `Contains.shown_to`: no registry has shown the content. It belongs to an image that was imported from a file."""
 
+KEPT_AS_PUBLIC: Final = "kept as public"
+"""In `Contains.shown_to`: a node keeps the content, which was public when it was kept. This fact is never stored, so
+that it ends with the kept copy."""
+
 SENDER: Final = "sent"
 """In `Contains.shown_to`: this node's copy may be served for the scope, although it may have come from another host.
 The scope's host has sent the same bytes, or has claimed them while they were public."""
@@ -37,6 +41,9 @@ DOWNLOADER: Final = "downloaded"
 """In `Contains.shown_to`: this node has begun to download the content for the scope, so its copy may be from there."""
 
 ABOUT_OWN_COPY: Final = frozenset({SENDER, DOWNLOADER})
+
+LOGIN_USER: Final = "login"
+"""The `Verdict.user` of a verdict on a password itself, which applies to all repositories of its registry."""
 
 UNDATED: Final = 0
 """The date of a fact that this version of peerd has not heard from upstream. It counts only in an outage."""
@@ -121,7 +128,7 @@ class Contains:
 
     Attributes:
         content: a `content_id`.
-        shown_to: a principal, `SOME_CREDENTIAL`, `IMPORTER`, `SENDER` or `DOWNLOADER`.
+        shown_to: a principal, `SOME_CREDENTIAL`, `IMPORTER`, `KEPT_AS_PUBLIC`, `SENDER` or `DOWNLOADER`.
         date: in milliseconds since the epoch.
         size: the size in bytes that upstream has reported; None for any size. If the content has another size, the
             response was a login page, and the fact does not count.
@@ -139,7 +146,7 @@ class Contains:
     @property
     def principal(self) -> str | None:
         """The principal in `shown_to`, or None."""
-        return None if self.shown_to in (SOME_CREDENTIAL, IMPORTER, *ABOUT_OWN_COPY) else self.shown_to
+        return None if self.shown_to in (SOME_CREDENTIAL, IMPORTER, KEPT_AS_PUBLIC, *ABOUT_OWN_COPY) else self.shown_to
 
     @property
     def slot(self) -> object:
@@ -153,6 +160,11 @@ class Contains:
 
 
 Fact = Verdict | Contains
+
+
+def is_about_login(fact: Fact) -> bool:
+    """Return whether a fact is a verdict on a password itself, and not on its access to one repository."""
+    return isinstance(fact, Verdict) and fact.user == LOGIN_USER
 
 
 def content_id(key: ContentKey) -> str:
@@ -309,11 +321,26 @@ def on_own_clock(facts: Iterable[Fact], ahead_ms: int) -> list[Fact]:
     return list(map(moved, theirs) if ahead_ms else theirs)
 
 
-def without_future(fact: Fact, now: int) -> Fact:
-    """Return a fact whose date is not in the future, where dates end up after a clock was set back.
+def is_in_future(fact: Fact, now: int) -> bool:
+    """Return whether a fact's date is in the future, where dates end up after a clock was set back."""
+    return fact.date > now + CLOCKS_AGREE_MS
 
-    Such a grant would override each new denial, and such a denial each new grant.
+
+def without_future(facts: Collection[Fact], now: int) -> Collection[Fact]:
+    """Return the facts about one scope with no date in the future.
+
+    Such a grant would override each new denial, so it loses its date. Such a denial would override each new grant, so
+    it moves to the present. A denial that has ended would come back that way, so it is dropped instead, with the grants
+    before it.
     """
-    if fact.date <= now + CLOCKS_AGREE_MS:
-        return fact
-    return replace(fact, date=UNDATED if fact.is_grant else now - CLOCKS_AGREE_MS)
+    if not any(is_in_future(one, now) for one in facts):
+        return facts
+    known, ended_at = Facts(facts), dict[str | None, int]()
+    for one in known.all_verdicts():
+        if not one.is_grant and is_in_future(one, now) and known.date(one.principal, ALLOWING) > one.date:
+            ended_at[one.principal] = max(one.date, ended_at.get(one.principal, UNDATED))
+    return [
+        replace(one, date=UNDATED if one.is_grant else now - CLOCKS_AGREE_MS) if is_in_future(one, now) else one
+        for one in known
+        if one.date > ended_at.get(one.principal, -1)
+    ]

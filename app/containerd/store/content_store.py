@@ -116,6 +116,7 @@ class ContainerdStore:
         self._events = Coalescer(self._timing.quiet_seconds, self._timing.max_seconds)
         self._api: ContainerdApi | None = None
         self._shared = Inventory()
+        self._is_listed = False
         self._names: dict[Name, Resolution] = {}
         self._children: dict[Digest, tuple[BlobDescriptor, ...]] = {}
         # When containerd stored each blob of the last listing. A new time shows that the blob was stored again.
@@ -208,6 +209,10 @@ class ContainerdStore:
         """Return the shared images of each repository. The key is a hash of `registry/repository` (`Name.of_scope`)."""
         return self._shared.images
 
+    def knows_images(self) -> bool:
+        """Return whether `images` is complete: containerd has listed them, or this node has no containerd."""
+        return self._is_listed or not exists(self._socket)
+
     def blobs(self) -> Iterable[SharedBlob]:
         """Return all shared blobs."""
         return self._shared.blobs.values()
@@ -233,10 +238,6 @@ class ContainerdStore:
             if blob := self.shared(Digest.if_valid(key.text)):
                 return Stat(blob.size, None, blob.media_type)
         return None
-
-    async def has_whole(self, keys: Sequence[ContentKey]) -> bool:
-        """Return whether any of `keys` is a shared blob. Shared blobs are always complete."""
-        return await self.find(keys) is not None
 
     def can_serve(self, content: Content) -> bool:
         """Return whether the content is a shared blob of the same size, and can be read now."""
@@ -427,6 +428,7 @@ class ContainerdStore:
                     is_logged = True
             self._api = None
             if not self.has_files and loop.time() - disconnected_at > timing.grace_seconds:
+                self._is_listed = False
                 self._set_shared(Inventory())
             pause = backoff_seconds(failures, first=timing.retry_seconds_min, longest=timing.retry_seconds_max)
             await asyncio.sleep(pause)
@@ -483,6 +485,7 @@ class ContainerdStore:
             # A manifest that was read for the first time may have been corrupt or missing.
             if (self._corrupt | self._unreadable).isdisjoint(inventory.blobs):
                 break
+        self._is_listed = True
         self._set_shared(inventory)
         for finder, follower in list(self._image_followers.items()):
             follower(

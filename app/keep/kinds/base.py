@@ -4,7 +4,6 @@ import asyncio
 from abc import ABC, abstractmethod
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
-from typing import Final
 
 from app.access.background.node_login import NodeLogin
 from app.access.background.readiness import CheckedCopy, ClientGroup, ClientRole, DryRunClient, ReadinessCheck
@@ -22,7 +21,6 @@ from app.errors import (
     SourceLied,
     UpstreamBlocked,
     UpstreamDenied,
-    UpstreamUnavailable,
 )
 from app.keep.formats import KeptCopy
 from app.keep.goal import Goal, GoalProgress
@@ -31,8 +29,6 @@ from app.keep.rules import Resolved, SeenVersion, UpstreamState
 from app.peer_rpc.documents import PullInstruction
 from app.upstream import UpstreamSource
 from app.upstream.auth.credentials import CredentialFile
-
-OUTAGES: Final = (UpstreamUnavailable, UpstreamBlocked, SourceLied)
 
 UPSTREAM_SECONDS = 5.0
 """How many seconds `is_at_upstream` waits for upstream before it returns None.

@@ -10,7 +10,8 @@ from dataclasses import replace
 from app.access.background.readiness import CheckedCopy, DryRunClient
 from app.access.checks.tags import Staleness
 from app.access.repositories import scope_of
-from app.access.rules.decision import Identity
+from app.access.rules.decision import Identity, is_refusal, is_unanswered, outcome_of
+from app.access.rules.facts import Outcome
 from app.admin.puller import PullJob, Via
 from app.content.digest import Digest
 from app.content.image_walk import ImageWalk
@@ -20,7 +21,7 @@ from app.content.reference import ImageReference
 from app.errors import ContentUnknown, PeerdError
 from app.keep.formats import KeptCopy
 from app.keep.goal import Goal, GoalProgress
-from app.keep.kinds.base import OUTAGES, KeepContext, KeptContent, check_kept
+from app.keep.kinds.base import KeepContext, KeptContent, check_kept
 from app.keep.rules import Deleted, LookupFailed, Outage, Resolved, SeenVersion, UpstreamState, version_to_keep
 
 PARTS_INTERVALS = 10
@@ -74,7 +75,7 @@ class KeptImage(KeptContent):
         kept_copy = self.kept_copy
         is_well = progress.is_steady and kept_copy is not None and kept_copy.was_named and not kept_copy.is_deleted
         if self._context.pull_through and (not is_well or self._list.is_first_keeper(self.goal)):
-            await self._context.upstream.manifest_stat(self._image.location)
+            await self._versions.stat(self._image.location)
         return version
 
     async def _check_parts(self, progress: GoalProgress, version: str) -> None:
@@ -103,11 +104,15 @@ class KeptImage(KeptContent):
         The result has the version to keep. Raises `error` if no node knows a version.
         """
         is_missing = isinstance(error, ContentUnknown) and self._context.pull_through
-        may_be_lost = is_missing or isinstance(error, OUTAGES)
+        may_be_lost = is_missing or is_unanswered(error)
         kept = await self._kept_versions(progress)
         version = version_to_keep(kept, await self._last_seen() if may_be_lost and not kept else None)
         if version is None:
             raise error
+        is_denied = is_refusal(error) and outcome_of(error) is Outcome.DENIED
+        if is_denied and await self._access.is_kept_as_public(self._at(version.version).location):
+            # Docker Hub and Quay respond with 401 for a deleted repository.
+            return Deleted(version, is_confirmed=False)
         if not may_be_lost or not await self._is_lost(version, is_missing=is_missing):
             return LookupFailed(error, version)
         if not is_missing and not self._was_deleted(version):
@@ -156,7 +161,7 @@ class KeptImage(KeptContent):
 
     async def probe(self) -> str:
         """Ask the registry for the image's current digest, bypassing all caches."""
-        return str((await self._context.upstream.manifest_stat(self._image.location)).digest)
+        return str((await self._versions.stat(self._image.location)).digest)
 
     async def _has_credential(self) -> bool:
         return await self._context.upstream.has_credential(self._image.location)

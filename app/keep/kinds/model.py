@@ -5,7 +5,7 @@ import time
 from contextlib import suppress
 
 from app.access.background.readiness import ACCEPTED_BEFORE, CheckedCopy, ClientGroup, ClientRole, DryRunClient
-from app.access.rules.decision import Identity
+from app.access.rules.decision import Identity, is_unanswered
 from app.admin.puller import PullJob, Via, content_id
 from app.content.reference import ModelReference
 from app.errors import ContentUnknown, PeerdError, UpstreamDenied
@@ -15,7 +15,7 @@ from app.hub.source import Unlisted
 from app.hub.target import Target, parse_target
 from app.keep.formats import KeptCopy
 from app.keep.goal import Goal, GoalProgress
-from app.keep.kinds.base import OUTAGES, KeepContext, KeptContent, check_kept
+from app.keep.kinds.base import KeepContext, KeptContent, check_kept
 from app.keep.rules import LookupFailed, Outage, Resolved, SeenVersion, UpstreamState
 
 COMMIT_SECONDS = 30.0
@@ -42,10 +42,10 @@ class KeptModel(KeptContent):
         asked_at = time.time()
         try:
             commit = await asyncio.wait_for(self._commit(kept_copy), COMMIT_SECONDS)
-        except (*OUTAGES, TimeoutError):
+        except TimeoutError:
             return Outage()
         except PeerdError as error:
-            return LookupFailed(error)
+            return Outage() if is_unanswered(error) else LookupFailed(error)
         return Resolved(SeenVersion(commit, asked_at))
 
     async def _commit(self, kept_copy: KeptCopy) -> str:

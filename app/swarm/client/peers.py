@@ -184,10 +184,6 @@ class Peers:
                 return Stat(stat.size, None, stat.media_type)
         return None
 
-    async def has_whole(self, keys: Sequence[ContentKey]) -> bool:
-        """Return whether a peer advertises the whole blob under one of `keys`, and confirms that it knows the blob."""
-        return any([await self._stat(key, advertised.whole(key)) is not None for key in keys])
-
     async def _stat(self, key: ContentKey, *texts: str) -> protocol.BlobStat | None:
         return await self._ask(texts, protocol.content_path(key, protocol.STAT), protocol.BlobStat.model_validate_json)
 
@@ -198,14 +194,10 @@ class Peers:
     async def resolutions(self, name: Name) -> list[Resolution]:
         """Ask several peers what the tag or URL `name` resolves to, and return all of their responses.
 
-        A few peers that keep the content permanently are among those asked, if there are any (`with_keepers`). So are a
-        few whose containerd still has an image with that tag. Other peers may have resolved it long ago.
+        A few peers that keep the content permanently are among those asked, if there are any (`with_keepers`).
         """
         texts, path = [advertised.name(name.identity)], protocol.name_path(name)
-        with_image = set(self.advertising([advertised.name(Name.of_pulled(name).identity)]))
-        current = self.best((one for one in self.advertising(texts) if one in with_image), path)
-        chosen = dict.fromkeys([*current[:ASKED_MAX], *self.holders(texts, path)[:ASKED_MAX]])
-        asked = self.with_keepers(list(chosen), texts, path)
+        asked = self.with_keepers(self.holders(texts, path)[:ASKED_MAX], texts, path)
         return await asking.each(asked, lambda member: self.document(member, path, Resolution.from_json))
 
     async def _ask[T](self, texts: Sequence[str], path: str, read: Callable[[bytes], T]) -> T | None:

@@ -15,9 +15,9 @@ revoked, the next pull fails. A request that begins a pull gets a new token even
 
 `LogIns` decides which host gets which credential:
 
-* The first host gets the client's credential or the node credential, as the caller chooses.
-* If a pull is redirected to a blob or manifest URL on another host, that host may get the node credential that is
-  configured for that same host.
+* The first host gets the one identity that the caller has chosen: the client's credential, the node's, or none.
+* If a request with the node credential is redirected to a blob or manifest URL on another host, that host gets the node
+  credential that is configured for that same host.
 * At any other target of a redirect, peerd logs in anonymously. Otherwise a malicious server could redirect to a private
   path, and peerd would read that path with the node credential.
 """
@@ -39,22 +39,18 @@ from app.content.keyed_hash import KeyedHash
 from app.content.location import Login as LoginMode
 from app.content.login_pages import is_html
 from app.content.pull_token import PullToken, unwrapped
-from app.content.requester import Requester
 from app.errors import (
     LoginWanted,
     PageInsteadOfToken,
-    PeerdError,
     UpstreamBlocked,
     UpstreamDenied,
     UpstreamDown,
     UpstreamForbidden,
     UpstreamUnavailable,
-    anew,
-    repeated,
 )
 from app.upstream.auth.challenge import Challenge, challenges
 from app.upstream.auth.credentials import Credential, CredentialFile
-from app.upstream.firewalls import is_token_server_blocked
+from app.upstream.firewalls import is_token_server_blocked, is_unmarked
 from app.upstream.messages import Hop, Send, UpstreamResponse, blocked_text, failure
 from app.upstream.policy.guard import Guard
 from app.upstream.policy.url import Origin, UpstreamUrl
@@ -79,8 +75,6 @@ _CHALLENGE_SECONDS = 60.0
 # containerd logs in twice in a pull: for the tag, and for the content. The second pull token takes over the first one's
 # login, if it is not older than this.
 _SAME_PULL_SECONDS = 10.0
-# How long a failed login is not repeated for the same pull.
-_DENIED_PULL_SECONDS = 60.0
 # How long a valid token that lacks a permission is not replaced. A private pull has several anonymous requests, and a
 # new token would help only if the permissions had just changed.
 _SAME_PERMISSIONS_SECONDS = 20.0
@@ -108,10 +102,10 @@ class LoginScope:
     Attributes:
         registry: the registry's name as clients write it; None for the target of a redirect.
         url: the requested URL.
-        repository: the repository's name as clients write it.
-        client_credential: the client's own `Authorization`, if it is to be used instead of the node credential.
-        client_only: whether the request tests the client's own access. The node credential is then not used, and
-            `is_remembered` decides whether a remembered token may be reused.
+        repository: the repository's name as clients write it; empty for a login without a scope.
+        client_credential: the client's own `Authorization`, if the request is sent with it.
+        as_node: whether the request is sent with the node credential. Without either, it is anonymous.
+        is_mirror: whether `url` is at a mirror, and not at the registry itself.
         provided: the node's passwords from the kubelet's credential providers. They are tried after the entries of
             `--registry-auth`.
     """
@@ -120,9 +114,10 @@ class LoginScope:
     url: UpstreamUrl
     repository: str
     client_credential: str | None = None
-    client_only: bool = False
+    as_node: bool = False
     provided: tuple[Credential, ...] = ()
     login: LoginMode = field(default_factory=LoginMode)
+    is_mirror: bool = False
 
     @property
     def pull_token(self) -> PullToken | None:
@@ -132,16 +127,6 @@ class LoginScope:
         peerd logs in at upstream with that secret, and never forwards the pull token.
         """
         return PullToken.of(self.client_credential)
-
-    @property
-    def is_remembered(self) -> bool:
-        """Whether tokens for this scope may be remembered and reused.
-
-        False only if the request tests a client's credential (`client_only`), and that credential is not a `PullToken`.
-        Such a test needs a new login, because an old token may still work after the credential was revoked. A
-        `PullToken` belongs to a single containerd pull, whose requests may share one login.
-        """
-        return self.client_credential is None or not self.client_only or self.pull_token is not None
 
 
 @dataclass(frozen=True, slots=True)
@@ -162,21 +147,6 @@ class Login:
     began_at: float
 
 
-@dataclass(frozen=True, slots=True)
-class LoginState:
-    """The login that a request would use.
-
-    Attributes:
-        age_seconds: the age of the login, if it is a remembered one.
-        has_failed: whether the host has failed at the account's last login.
-        sends_credential: whether the request has a credential without being challenged first.
-    """
-
-    age_seconds: float = 0.0
-    has_failed: bool = False
-    sends_credential: bool = True
-
-
 class Tokens:
     """Logs in to registries, and remembers their tokens."""
 
@@ -188,8 +158,6 @@ class Tokens:
         self._credentials = credentials
         self._logins = TLRUCache[str, Login](_LOGINS_MAX, lambda _key, login, now: now + login.seconds, clock)
         self._clock = clock
-        self._denied_pulls = TTLCache[str, tuple[PeerdError, float]](_LOGINS_MAX, _DENIED_PULL_SECONDS, clock)
-        self._failed = TTLCache[str, None](_LOGINS_MAX, _EXPIRES_SECONDS_MAX, clock)
         self._challenges = TTLCache[str, UpstreamResponse](_LOGINS_MAX, _CHALLENGE_SECONDS, clock)
         self._in_flight: SingleFlight[str, Login | None] = SingleFlight()
         self._hash = KeyedHash()
@@ -202,7 +170,7 @@ class Tokens:
 
     def key(self, scope: LoginScope) -> str:
         """Return the key under which the login for `scope` is remembered. The credential in the key is hashed."""
-        default = "node" if self.has_credentials and not scope.client_only else "anonymous"
+        default = "node" if self.has_credentials and scope.as_node else "anonymous"
         if scope.provided:
             default += self._hash.of(" ".join(one.basic for one in scope.provided)).hex()
         own = self._hash.of(scope.client_credential).hex() if scope.client_credential else default
@@ -219,7 +187,7 @@ class Tokens:
         return None if scope.pull_token else scope.client_credential
 
     def _remembered(self, scope: LoginScope) -> Login | None:
-        if not scope.is_remembered or scope.login.is_new or scope.login.stops_at_challenge:
+        if scope.login.is_new or scope.login.stops_at_challenge:
             return None
         if (key := self.key(scope)) not in self._logins and scope.pull_token is not None:
             latest = self._logins.get(self._key_of_latest(scope))
@@ -232,29 +200,18 @@ class Tokens:
         # Otherwise the expired token would stay in memory until the next login.
         asyncio.get_running_loop().call_later(login.seconds + 0.1, self._logins.expire)
 
-    def _key_of_secret(self, scope: LoginScope) -> str:
-        return self.key(replace(scope, client_credential=unwrapped(scope.client_credential)))
-
-    def _key_of_account(self, scope: LoginScope) -> str:
-        # The pause after a 429 stops the account's logins for all repositories, and for pods too.
-        return self._key_of_secret(replace(scope, repository="", url=replace(scope.url, requester=Requester.NODE)))
-
     def _key_of_latest(self, scope: LoginScope) -> str:
-        return f"latest {self._key_of_secret(scope)}"
+        return f"latest {self.key(replace(scope, client_credential=unwrapped(scope.client_credential)))}"
 
     def _key_of_challenge(self, scope: LoginScope) -> str:
         # With the path, because a host may have the repository in several projects, each with its own challenge.
-        anonymous = replace(scope, client_credential=None, client_only=True, provided=())
+        anonymous = replace(scope, client_credential=None, as_node=False, provided=())
         return f"{self.key(anonymous)} {scope.url.target.rsplit('/', 2)[0]}"
 
-    def state(self, scope: LoginScope) -> LoginState:
-        """Return the state of the login for `scope`."""
+    def age_seconds(self, scope: LoginScope) -> float:
+        """Return the age of the remembered login that a request would use; 0 if it would log in."""
         login = self._remembered(scope)
-        return LoginState(
-            age_seconds=self._clock() - login.began_at if login else 0.0,
-            has_failed=self._key_of_account(scope) in self._failed,
-            sends_credential=self.first_authorization(scope) is not None or bool(scope.url.headers),
-        )
+        return self._clock() - login.began_at if login else 0.0
 
     def watching(self, scope: LoginScope, send: Send) -> Send:
         """Return a function that sends one operation's requests to a registry, and learns from the responses.
@@ -264,7 +221,7 @@ class Tokens:
         """
         key = self._key_of_challenge(scope)
         last = None if scope.url.headers else self._challenges.get(key)
-        is_node_login = scope.login.is_new and not scope.client_only
+        is_node_login = scope.login.is_new and scope.as_node
         repeated_challenge = [last] if last is not None and (token_server(last) or is_node_login) else []
 
         async def watched(hop: Hop) -> UpstreamResponse:
@@ -276,21 +233,12 @@ class Tokens:
                 self._challenges.pop(key, None)
                 if response.status == 401:
                     self._challenges[key] = replace(response, body=None, is_from_memory=True)
-            if response.status == 404 and scope.client_credential is None and not scope.client_only:
+            if response.status == 404 and scope.as_node:
                 # The 404 may hide that the token was issued without access, which the node may have gained since.
                 self._logins.pop(self.key(scope), None)
-            # A challenge for a token says nothing about a password that was sent along.
-            if hop.url == scope.url and Credential.from_basic(hop.authorization) and token_server(response) is None:
-                self._note_login(scope, has_failed=response.status == 429)
             return response
 
         return watched
-
-    def _note_login(self, scope: LoginScope, *, has_failed: bool) -> None:
-        if has_failed:
-            self._failed[self._key_of_account(scope)] = None
-        else:
-            self._failed.pop(self._key_of_account(scope), None)
 
     async def login(
         self,
@@ -299,23 +247,17 @@ class Tokens:
         refused: str | None,
         attempt: int,
         budget: RetryBudget,
-        *,
-        on_node_denied: Callable[[], None],
     ) -> Login | None:
         """Log in with one of the challenges in `offered`, after the host has rejected the `Authorization` `refused`.
 
         Each combination of a credential and a challenge is an attempt. Attempts are numbered from 0, and those before
-        `attempt` are skipped. Returns None if there is nothing more to try. `on_node_denied` is called before an
-        anonymous attempt that follows those with the node's credentials.
+        `attempt` are skipped. Returns None if there is nothing more to try.
 
         Raises:
             UpstreamForbidden: the guard forbids requests to the token server.
             UpstreamUnavailable: the token server cannot be reached, or its response is invalid.
             UpstreamDenied: the token server rejects all credentials.
         """
-        log_in = partial(self._log_in, scope, offered, refused, attempt, budget, on_node_denied=on_node_denied)
-        if not scope.is_remembered:
-            return await log_in()
         key = self.key(scope)
 
         async def replace_login() -> Login | None:
@@ -325,9 +267,10 @@ class Tokens:
             if known is not None and self._is_renewal_useless(scope, known, offered):
                 return None
             keys = [key, *([self._key_of_latest(scope)] if scope.pull_token else [])]
-            for one in keys:
+            # Running pulls still need a token that was not refused, in case this login fails.
+            for one in keys if known is not None and known.authorization == refused else keys[1:]:
                 self._logins.pop(one, None)
-            if login := await self._once_per_pull(scope, log_in):
+            if login := await self._log_in(scope, offered, refused, attempt, budget):
                 for one in keys:
                     self._remember(one, login)
             return login
@@ -337,32 +280,13 @@ class Tokens:
         # Concurrent logins share one call, so a hundred chunks request one token, and none deletes another's new login.
         return await self._in_flight.ask(f"{key} {attempt}", replace_login)
 
-    async def _once_per_pull(self, scope: LoginScope, log_in: Callable[[], Awaitable[Login | None]]) -> Login | None:
-        """Call `log_in`, unless a login has already been denied in this pull. In that case, raise the same denial.
-
-        Each pull of containerd has its own `PullToken`. When containerd retries a failed pull, the new token has
-        `is_retry` set. A retry counts as denied if the last login with the same pull secret was denied.
-        """
-        if (token := scope.pull_token) is None:
-            return await log_in()
-        of_token = self.key(scope)
-        of_secret = self._key_of_secret(scope)
-        if (earlier := self._denied_pulls.get(of_secret if token.is_retry else of_token)) is not None:
-            raise repeated(*earlier, now=self._clock())
-        self._denied_pulls.pop(of_secret, None)
-        try:
-            return await log_in()
-        except UpstreamDenied as denial:
-            self._denied_pulls[of_token] = self._denied_pulls[of_secret] = anew(denial), self._clock()
-            raise
-
     def _is_renewal_useless(self, scope: LoginScope, known: Login, offered: Sequence[Challenge]) -> bool:
         """Return whether a new token would not help.
 
         That is the case if the recent token `known` is valid but lacks a permission (`insufficient_scope`, RFC 6750,
         section 3.1), and there is no other credential or challenge to try.
         """
-        has_others = scope.client_credential is None and self.has_credentials and not scope.client_only
+        has_others = scope.as_node and self.has_credentials
         is_valid = any(one.parameters.get("error") == "insufficient_scope" for one in offered)
         is_recent = self._clock() - known.began_at < _SAME_PERMISSIONS_SECONDS
         return is_valid and is_recent and not has_others and len(offered) == 1
@@ -374,10 +298,8 @@ class Tokens:
         refused: str | None,
         attempt: int,
         budget: RetryBudget,
-        *,
-        on_node_denied: Callable[[], None],
     ) -> Login | None:
-        """Try each credential with each challenge, and return the first login that succeeds. See `login`."""
+        """Try each of the identity's passwords with each challenge, and return the first login. See `login`."""
         is_for_password = scope.client_credential is not None and scope.pull_token is None
         seconds_max = _PASSWORD_TOKEN_SECONDS_MAX if is_for_password else _EXPIRES_SECONDS_MAX
         denial: UpstreamDenied | None = None
@@ -385,8 +307,6 @@ class Tokens:
         usable = _usable(offered)[:1] if scope.pull_token else _usable(offered)
         attempts = [(credential, one) for credential in await self._credentials_for(scope) for one in usable]
         for number, (credential, challenge) in enumerate(attempts[attempt:], attempt + 1):
-            if credential is None and number > len(usable) and not isinstance(denial, UpstreamBlocked):
-                on_node_denied()
             if challenge.scheme == "bearer":
                 try:
                     authorization, seconds = await self._token(scope, challenge, credential, budget)
@@ -410,13 +330,12 @@ class Tokens:
                 return []
             return [secret if secret.username else Credential("", "", identity_token=secret.password)]
         if scope.client_credential is not None:
-            own = Credential.from_basic(scope.client_credential)
-            # A rejected bearer token of the client must not be replaced by an anonymous one.
-            return [own] if own is not None or not scope.client_only else []
-        if scope.client_only:
+            return list(filter(None, [Credential.from_basic(scope.client_credential)]))  # None is a bearer token.
+        if not scope.as_node:
             return [None]
-        # Anonymous last, so that public images work even if the node's credential has expired.
-        return [*await self._of_node(scope), *scope.provided, None]
+        passwords = [*await self._of_node(scope), *scope.provided]
+        # A mirror may be open to all, and know nothing of the password for its registry.
+        return [*passwords, None] if scope.is_mirror or not passwords else passwords
 
     async def node_secret(self, scope: LoginScope) -> str | None:
         """Return a secret text that identifies the node credentials for `scope`; None without `--registry-auth`.
@@ -456,22 +375,16 @@ class Tokens:
         realm = self._realm(scope, challenge, credential)
 
         async def send(method: str, hop: Hop, **more: Any) -> UpstreamResponse:
-            if credential is not None:  # A token server may also stall or disconnect one account.
-                self._note_login(scope, has_failed=True)
             try:
-                response = await self._client.send(method, hop, body_bytes_max=_TOKEN_BYTES_MAX, **more)
+                return await self._client.send(method, hop, body_bytes_max=_TOKEN_BYTES_MAX, **more)
             except UpstreamDown:
                 # The registry may be down too, or name another server by now. Only a request to it can show that.
                 self._challenges.pop(self._key_of_challenge(scope), None)
                 raise
-            if credential is not None:
-                self._note_login(scope, has_failed=response.status == 429 or response.status >= 500)
-            return response
 
-        wanted = {
-            "service": challenge.parameters.get("service", ""),
-            "scope": challenge.parameters.get("scope") or f"repository:{scope.url.repository}:pull",
-        }
+        wanted = {"service": challenge.parameters.get("service", "")}
+        if scope.repository or scope.registry is None:
+            wanted["scope"] = challenge.parameters.get("scope") or f"repository:{scope.url.repository}:pull"
         if credential is not None and credential.identity_token is not None:
             grant = {"grant_type": "refresh_token", "refresh_token": credential.identity_token}
             response = await _post(send, realm, grant | wanted, budget)
@@ -483,10 +396,12 @@ class Tokens:
                 grant = {"grant_type": "password", "username": credential.username, "password": credential.password}
                 posted = await _post(send, realm, grant | wanted, budget)
                 response = response if posted.status == 405 else posted
+        if is_unmarked(response, 404):
+            raise UpstreamDown(f"{realm.origin} answers 404 in place of its token server")
         if response.status in (400, 404) or (credential is None and response.status in _MAY_NEED_POST):
             # An expired identity token is a 400 (RFC 6749, section 5.2). None of these statuses is about the image.
-            raise UpstreamDenied(f"{realm.origin} answers {response.status} to a request for a token", status=401)
-        if credential is None and await is_token_server_blocked(self._client, realm, response):
+            raise UpstreamDenied(f"{realm.origin} answers {response.status} to a request for a token", status=403)
+        if await is_token_server_blocked(self._client, realm, response):
             raise UpstreamBlocked(blocked_text(realm), status=403)
         if response.status != 200:
             raise failure(response, f"a token from {realm.origin}")
@@ -534,8 +449,6 @@ class LogIns:
 
     Attributes:
         challenge: the first `WWW-Authenticate` that the first host has sent; None if it has sent none.
-        is_node_denied: whether the first host has denied each of the node's credentials, so that only an anonymous
-            attempt was left.
     """
 
     def __init__(
@@ -549,7 +462,6 @@ class LogIns:
         self._offered: dict[Origin, Sequence[Challenge]] = {}  # The latest challenges of each host.
         self._attempts: dict[Origin, int] = {}
         self.challenge: str | None = None
-        self.is_node_denied = False
 
     async def __call__(self, hop: Hop, denial: UpstreamResponse) -> str | None:
         """Log in after `denial`, and return the `Authorization` to send next; None if there is nothing more to try.
@@ -570,14 +482,7 @@ class LogIns:
             return None
         if scope.login.stops_at_challenge and token_server(denial) is not None:
             raise LoginWanted(f"{origin} wants a login", status=401, challenge=challenge)
-
-        def note_node_denied() -> None:
-            self.is_node_denied |= origin == self._first and denial.status == 401  # A 403 may be a firewall's.
-
-        attempt = self._attempts.get(origin, 0)
-        login = await self._tokens.login(
-            scope, offered, hop.authorization, attempt, self._budget, on_node_denied=note_node_denied
-        )
+        login = await self._tokens.login(scope, offered, hop.authorization, self._attempts.get(origin, 0), self._budget)
         if login is None:
             return None
         self._attempts[origin] = login.next_attempt
@@ -586,13 +491,13 @@ class LogIns:
     def _redirected(self, url: UpstreamUrl) -> LoginScope:
         """Return the `LoginScope` for the target of a redirect.
 
-        The scope has no client credential. If the node credential must not be used there either, `client_only` is set,
-        which makes the login anonymous.
+        The scope has no client credential. If the node credential must not be used there either, the login is
+        anonymous.
         """
         # Without TLS, send credentials only to hosts that options name, because any server can redirect to any host.
         is_unencrypted = url.origin.scheme != "https" and not self._guard.is_listed(url)
-        is_pull = self._scope is not None and not self._scope.client_only and _PULL.fullmatch(url.target) is not None
-        return LoginScope(None, url, url.repository, client_only=is_unencrypted or not is_pull)
+        is_pull = self._scope is not None and self._scope.as_node and _PULL.fullmatch(url.target) is not None
+        return LoginScope(None, url, url.repository, as_node=is_pull and not is_unencrypted)
 
 
 async def _post(send: _SendForToken, realm: UpstreamUrl, form: dict[str, str], budget: RetryBudget) -> UpstreamResponse:

@@ -159,6 +159,12 @@ class UpstreamUrl:
         is_reference = len(reference) == 2 and reference[0] in ("blobs", "manifests") and reference[1]
         return repository if repository and is_reference else path.strip("/")
 
+    @property
+    def api_root(self) -> UpstreamUrl | None:
+        """The URL of `/v2/` at this URL's registry, which concerns no repository; None if it is no registry's URL."""
+        prefix, api, _ = self.target.partition("/v2/")
+        return replace(self, target=prefix + api) if api else None
+
     def __str__(self) -> str:
         return f"{self.origin.scheme}://{self.netloc}{self.target}"
 

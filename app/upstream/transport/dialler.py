@@ -30,6 +30,8 @@ _NEXT_ADDRESS_SECONDS = 0.3
 _NOT_TLS = ("WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE")
 # Errors that mean that this node has run out of file descriptors or memory. They say nothing about upstream.
 _EXHAUSTED = (errno.EMFILE, errno.ENFILE, errno.ENOMEM, errno.ENOBUFS)
+# X509_V_ERR_CERT_HAS_EXPIRED. OpenSSL checks the dates last, after the issuer and the host name.
+_CERT_HAS_EXPIRED = 10
 
 
 @dataclass(frozen=True, slots=True)
@@ -81,7 +83,7 @@ class Route:
         through = f" through the proxy {self.proxy.origin}" if self.proxy else ""
         message = f"{self.origin} cannot be reached{through}: {reason(error)}"
         if isinstance(error, ssl.SSLCertVerificationError):
-            return UpstreamUntrusted(message)
+            return UpstreamUntrusted(message, has_expired=error.verify_code == _CERT_HAS_EXPIRED)
         if _is_outage(error):
             return UpstreamDown(message)
         if isinstance(error, ssl.SSLError | Rejected | TlsHangUp):
