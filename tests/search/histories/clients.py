@@ -44,8 +44,10 @@ from tests.search.histories.versions import (
 
 Statuses = list[int]
 
-PULL_SECONDS, LATE_PULL_SECONDS = 20.0, 60.0
-"""How long ready content may take in any outage, and an image whose tag no keeper may have got from the registry."""
+PULL_SECONDS, LATE_PULL_SECONDS = 35.0, 60.0
+"""How long ready content may take in any outage, and an image whose tag no keeper may have got from the registry.
+
+A pull waits 20 s for a slow registry, but only once."""
 
 NODE_URL = "http://localhost"
 

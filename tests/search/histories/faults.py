@@ -32,7 +32,11 @@ FAULTS = {
     "pause-hides-silence": _fault(
         4,
         {"list open/app:1", "outage 429", "tried in: hangs"},
-        ("access/outages.py", "if not fallback.is_kept:", "if True:"),
+        (
+            "access/outages.py",
+            "if found.needs_outage and not failure.is_outage:\n",
+            "if found.needs_outage and not failure.is_outage:\n            raise anew(failure.error) from None\n",
+        ),
     ),
     "refusal-outlasts-its-cause": _fault(
         4,
@@ -71,7 +75,11 @@ FAULTS = {
     "cached-counts-as-open": _fault(
         1,
         {"damage all", "damage consent", "read None", "outage before damage"},
-        ("access/rules/decision.py", "elif known.is_public and is_anonymous:", "elif is_anonymous:"),
+        (
+            "access/rules/decision.py",
+            "elif known.is_public and is_anonymous and after < UNDATED:",
+            "elif is_anonymous:",
+        ),
         ("access/rules/decision.py", "if is_denied(known, client):", "if False:"),  # A denial would hide the fault.
         _NO_SECOND_LOOK,
     ),
@@ -120,8 +128,8 @@ FAULTS = {
     "newest-name-wins": _fault(
         4,
         {"list", "push_and_fail"},
-        ("resolver/resolver.py", "or await is_here(one)", "or True"),
-        ("access/checks/tags.py", "and not await is_here(seen)", "and False"),
+        ("resolver/manifests.py", "(is_newer and await is_here(newest))", "is_newer"),
+        ("access/checks/tags.py", "and not await self._is_here(tag, seen)", "and False"),
     ),
     "old-version-does-not-return": _fault(
         3,
@@ -170,7 +178,7 @@ FAULTS = {
         {"list", "org/model", "502", "pull"},
         (
             "access/background/dry_run.py",
-            "Facts(self.facts.local.report(question).facts)",
+            "Facts((*self.facts.local.report(question).facts, *known.facts))",
             "Facts(one for one in self.facts.local.report(question).facts if one.is_grant)",
         ),
         _NO_SECOND_LOOK,
@@ -200,7 +208,7 @@ FAULTS = {
     "grant-covers-one-commit": _fault(
         7,
         {"workers", "edit_config", "org/model"},
-        ("access/rules/decision.py", "if facts.is_member(principal) else", "if False else"),
+        ("access/rules/decision.py", "if facts.is_member(principal) and", "if False and"),
     ),
     "refusal-stays-where-the-pod-ran": _fault(
         7, {"workers", "revoke", "org/model"}, ("access/rules/facts.py", "return is_denial and (", "return False and (")
@@ -244,13 +252,13 @@ FAULTS = {
         9,
         {"starts", "tried in: has no token server"},
         ("upstream/source.py", "if not is_registry or (", "if True or ("),
-        ("access/checks/fallbacks.py", "isinstance(error, TimeoutError) or not is_refusal(error)", "False"),
+        ("access/outages.py", "self.is_outage = is_outage", "self.is_outage = False"),
     ),
     "firewall-denies-a-tag": _fault(
         9,
         {"starts", "tried in: 403"},
         (
-            "access/checks/authorizer.py",
+            "access/rules/decision.py",
             "UpstreamUnavailable | UpstreamBlocked | SourceLied",
             "UpstreamUnavailable | SourceLied",
         ),
@@ -275,10 +283,21 @@ FAULTS = {
         {"parity", "read", "revoke"},
         ("access/build.py", "self._ttl_seconds = settings.verdict_seconds", "self._ttl_seconds = 300.0"),
     ),
-    "locked-account-is-an-outage": _fault(
-        10,
-        {"parity", "lock"},
-        ("access/checks/fallbacks.py", " or await self.fails_for_account(request, lookup, identity)", ""),
+    "rejected-password-has-other-repositories": _fault(
+        11,
+        {"parity", "expire ann"},
+        ("access/checks/refusals.py", "if was_accepted and client.login and", "if False and"),
+    ),
+    "own-answer-wins": _fault(
+        11,
+        {"parity", "roll_back"},
+        ("resolver/tag_answers.py", "if newest is not own:", "if (newest := own or newest) is not own:"),
+    ),
+    "deleted-tag-returns": _fault(
+        11, {"parity", "untag"}, ("access/checks/tags.py", "await self._manifests.note_deleted(tag, at)", "pass")
+    ),
+    "denial-closes-a-kept-image": _fault(
+        3, {"parity", "list", "make_private"}, ("keep/repositories.py", "any(kept.is_public and", "any(False and")
     ),
     "host-is-believed-about-any-digest": _fault(
         10,
@@ -288,7 +307,7 @@ FAULTS = {
     "anonymous-client-is-a-member": _fault(
         11,
         {"parity", "read group/app"},
-        ("access/rules/decision.py", "if facts.is_member(principal) else", "if True else"),
+        ("access/rules/decision.py", "if facts.is_member(principal) and", "if True and"),
         ("access/rules/decision.py", "if is_denied(known, client):", "if False:"),  # A 404 would hide the fault.
         _NO_SECOND_LOOK,
     ),
@@ -321,7 +340,7 @@ FAULTS = {
     "node-without-egress-accepts-lookups": _fault(
         12,
         {"parity", "drop_egress"},
-        ("peer_rpc/request_collapsing.py", "if not work.done() and question.host in unreachable:", "if False:"),
+        ("peer_rpc/request_collapsing.py", "if not work.done() and question.registry in unreachable:", "if False:"),
     ),
 }
 
@@ -369,7 +388,10 @@ FOUND_BY = {
     "tag-is-remembered": "tag-of-an-open-registry-moves",
     "pull-by-digest-asks-nobody": "secret-is-revoked-before-a-pull-by-digest",
     "verdict-lasts-five-minutes": "layer-is-read-after-its-verdict-has-expired",
-    "locked-account-is-an-outage": "account-is-locked",
+    "rejected-password-has-other-repositories": "deleted-account-has-another-repository",
+    "own-answer-wins": "one-node-has-seen-the-new-release",
+    "deleted-tag-returns": "one-node-has-seen-that-the-tag-is-gone",
+    "denial-closes-a-kept-image": "vendor-closes-a-kept-repository",
     "host-is-believed-about-any-digest": "listed-registry-claims-a-private-layer",
     "anonymous-client-is-a-member": "anonymous-clients-see-another-image",
     "public-is-for-ever": "once-public-layer-is-requested-in-an-outage",

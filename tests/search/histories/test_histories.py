@@ -24,7 +24,7 @@ FEW = [
     "pod-starts-directly-after-a-push",
     "repository-is-made-private",
     "another-node-has-seen-the-denial",
-    "account-is-locked",
+    "one-node-has-seen-the-rollback",
     "only-the-tag-is-refused",
     "pod-asks-for-what-the-node-may-read",
     "tokens-for-a-file-are-revoked",

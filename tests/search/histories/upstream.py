@@ -238,8 +238,11 @@ class Upstream:
             return Reply(401, challenge)
         if path == "/token" and is_logged_in:
             return Reply(200, {}, json.dumps({"token": _password(authorization) or _NO_USER}).encode())
+        if path == "/v2/":
+            return Reply(200) if is_logged_in and user is not None else Reply(401, challenge)
         if path == "/token":
-            repository, reference, reply = parse_qs(urlsplit(url).query)["scope"][0].split(":")[1], "", Reply(401)
+            scope = parse_qs(urlsplit(url).query).get("scope", ["::"])[0]
+            repository, reference, reply = scope.split(":")[1], "", Reply(401)
         elif url.startswith(FILES_URL):
             repository, reference, reply = self._file(path)
         elif url.startswith(HUB_URL):

@@ -86,6 +86,32 @@ EXAMPLES = {
     "account-is-locked": _history(
         _start("a", "alice", PRIVATE, 4), _step("lock", "alice"), _start("b", "alice", PRIVATE)
     ),
+    "deleted-account-has-another-repository": _history(
+        *(_start("a", "ann", tag, 4) for tag in (PRIVATE, f"{BLUE}:1")),
+        _step("expire", "ann"),
+        _start("b", "ann", PRIVATE),
+    ),
+    **{
+        f"one-node-has-seen-{name}": _history(
+            _step("start_pods_at_once", None, PUBLIC, then=4),
+            *(step for change in changes for step in (_step(change, PUBLIC), _start("a", None, PUBLIC, 4))),
+            nodes="abcde",
+            asks_few=True,
+        )
+        for name, changes in (
+            ("the-new-release", ["push"]),
+            ("the-rollback", ["push", "roll_back"]),
+            ("that-the-tag-is-gone", ["untag"]),
+        )
+    },
+    "vendor-closes-a-kept-repository": _history(
+        _step("list", ALL, MISTAKE, None, 1, then=9),
+        _step("make_private", FREE),
+        _start("a", None, MISTAKE),
+        _step("push", MISTAKE, then=32),
+        _start("b", None, MISTAKE),
+    ),
+    "hub-and-redirects-claim-a-private-layer": _history(_start("a", "alice", PRIVATE, 4), _step("claim", ALL, PRIVATE)),
     "locked-account-sends-its-password": _history(
         _start("a", "alice", PRIVATE, 4),
         _step("lock", "alice"),

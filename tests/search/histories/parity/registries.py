@@ -29,6 +29,7 @@ FAILED_LOGINS_MAX = 5
 BLOCKED = 412
 """Harbor's status for a vulnerable image."""
 
+_CLAIM = re.compile(r"/claim-([0-9a-f]{64})/")
 _PULL_PATH = re.compile(r"/v2/(.+)/(?:manifests|blobs)/(.+)")
 
 
@@ -59,6 +60,8 @@ class Registries(Upstream):
         without_egress: the nodes whose packets are dropped.
         failed_connections: for each node, when they have failed.
         failed_logins: by user. Beyond FAILED_LOGINS_MAX, the account is locked, and its logins get 429.
+        rejected: for each user, the answer with which its first login has failed, if a node has got that.
+        sent_at: when each answer was sent.
     """
 
     def __init__(self, *arguments: Any, **options: Any) -> None:
@@ -72,6 +75,8 @@ class Registries(Upstream):
         self.without_egress: set[str] = set()
         self.failed_connections: dict[str, list[float]] = {}
         self.failed_logins = Counter[str]()
+        self.rejected: dict[str, Answered] = {}
+        self.sent_at: dict[Answered, float] = {}
         self._issued: dict[str, Rights] = {}
 
     def snapshot(self) -> Self:
@@ -136,14 +141,34 @@ class Registries(Upstream):
     def answer(
         self, url: str, authorization: str | None, node: str | None = None, *, is_download: bool = False
     ) -> Reply:
+        if (claimed := _CLAIM.search(url)) is not None and not self.is_down:
+            return self._claim(url, claimed[1])
         if url.startswith((FILES_URL, HUB_URL)):
             return super().answer(url, authorization, node, is_download=is_download)
         reply, rights, digest = self._respond(url, authorization, node)
         if rights is not None and node is not None:
             path = urlsplit(url).path
             about = rights.is_allowed, is_download, "/sha256:" in path, path, rights.at
-            self._note(Answered(len(self.answers), node, rights.user, rights.repository, digest, reply.status, *about))
+            said = Answered(len(self.answers), node, rights.user, rights.repository, digest, reply.status, *about)
+            self._note(said)
+            self.sent_at[said] = time.monotonic()
+            if reply.status == 401 and self.failed_logins[rights.user] == 1:
+                self.rejected.setdefault(rights.user, said)
         return reply
+
+    def is_locked(self, user: str | None) -> bool:
+        """Whether the last login of a user has got a 429."""
+        return self.failed_logins[user] > FAILED_LOGINS_MAX
+
+    def _claim(self, url: str, digits: str) -> Reply:
+        """The hub or the file server says that it has a layer of a forgery, for which it can only send noise."""
+        digest = f"sha256:{digits}"
+        forged = next(one for one in self.versions if one.host == TEAM_HOST and digest in one.foreign)
+        if url.startswith(FILES_URL):
+            host = url.rpartition("/")[2]
+            return Reply(307, {"Location": f"https://{host}/v2/{forged.repository}/blobs/{digest}"})
+        headers = {"X-Repo-Commit": digits[:40], "X-Linked-Etag": f'"{digits}"'}
+        return Reply(200, headers, made("noise", len(forged.parts[digest]))) if "/resolve/" in url else Reply(404)
 
     def answer_containerd(self, url: str, authorization: str | None, node: str) -> Reply:
         """The response to containerd itself, of which peerd learns nothing. The status 0 is a failed connection."""
@@ -157,7 +182,10 @@ class Registries(Upstream):
         if path == "/token":
             return *self._issue(authorization, parse_qs(query).get("scope", ["::"])[0].split(":")[1]), ""
         if (match := _PULL_PATH.fullmatch(path)) is None:
-            return Reply(200) if host == TEAM_HOST else self._challenge(None), None, ""
+            if authorization and not self.has_tokens and (failed := self._failed_login(authorization, "")):
+                return *failed, ""
+            is_open = host == TEAM_HOST or self._rights_in(authorization, "") or (authorization and not self.has_tokens)
+            return Reply(200) if is_open else self._challenge(None), None, ""
         repository, reference = match.groups()
         if host == TEAM_HOST:
             rights = self.rights_of(None, scope_of(host, repository))
@@ -185,7 +213,7 @@ class Registries(Upstream):
         if is_logged_in:
             return None
         self.failed_logins[user] += 1
-        if self.failed_logins[user] > FAILED_LOGINS_MAX:
+        if self.is_locked(user):
             return Reply(429), None
         denied = Rights(user, repository, is_allowed=False, is_member=False, at=time.monotonic())
         return Reply(401) if self.has_tokens else self._challenge(repository), denied

@@ -96,6 +96,14 @@ class _Plots:
         tag = self._tag()
         return self._around(self._person(tag), tag, self._rng.choice(("push", "push", "push", "delete", "block")), tag)
 
+    def release(self) -> list[Step]:
+        """Many nodes have run an image, and only one hears of each later change."""
+        person = self._person(tag := self._tag())
+        steps = [self._step("start_pods_at_once", person, tag)]
+        for change in self._rng.choice((("push",), ("push", "roll_back"), ("untag",), ("delete",), ("untag", "push"))):
+            steps += [Step(change, (tag,), self._rng.choice((0, 4))), self._pull(person, tag)]
+        return [*steps, *self._in_outage(*(self._pull(person, tag) for _ in range(2)))]
+
     def closing(self) -> list[Step]:
         steps = self._around(None, tag := self._tag(FREE), "make_private", FREE)
         return steps + ([self._step("make_public", FREE), self._client(None, tag)] if self._rng.random() < 0.3 else [])
@@ -108,6 +116,11 @@ class _Plots:
         if kind == "revoke" and self._rng.random() < 0.3:
             steps += [self._step("grant", person), self._client(person, tag)]
         return steps
+
+    def deleted_account(self) -> list[Step]:
+        red, blue = self._tag(RED), self._tag(BLUE)
+        pulls = [self._pull("ann", red), self._pull("ann", blue), Step("expire", ("ann",), 4), self._pull("ann", red)]
+        return [*pulls, *self._in_outage(self._client("ann", blue))]
 
     def rotation(self) -> list[Step]:
         person = self._member(tag := self._tag(RED, BLUE))
@@ -127,6 +140,7 @@ class _Plots:
     def forgery(self) -> list[Step]:
         host, victim = self._rng.choice((TEAM_HOST, TEAM_HOST, HOST)), self._tag(RED, BLUE)
         forged = [self._step("start_forged", self._node(), host, victim), self._step("steal", ALL, host, victim)]
+        forged += [self._step("claim", self._node(), victim)] if host == TEAM_HOST else []
         honest = self._pull(self._member(victim), victim)
         return [honest, *forged] if self._rng.random() < 0.8 else [*forged, honest, forged[1]]
 
@@ -156,7 +170,8 @@ class _Plots:
 
     def keeping(self) -> list[Step]:
         person = self._person(tag := self._tag(OPEN, FREE, BLUE))
-        return [Step("list", (ALL, tag, None, 1), 9), *self._around(person, tag, self._rng.choice(("delete", "push")), tag)]  # fmt: skip
+        changes = [("delete", tag), ("push", tag), *[("make_private", FREE)] * 2 * (repository_of(tag) == FREE)]
+        return [Step("list", (ALL, tag, None, 1), 9), *self._around(person, tag, *self._rng.choice(changes))]
 
     def download(self) -> list[Step]:
         tag, person = self._rng.choice((FILE, MODEL)), self._rng.choice((None, "alice", "bob"))
@@ -191,8 +206,10 @@ class _Plots:
         weights: dict[Plot, int] = {
             self.pulls: 6,
             self.push: 8,
+            self.release: 6,
             self.closing: 6,
             self.revocation: 10,
+            self.deleted_account: 2,
             self.rotation: 4,
             self.outdated_mirror: 3,
             self.group: 4,

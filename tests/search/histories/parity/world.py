@@ -16,7 +16,17 @@ from tests.search.histories.parity.registries import FAILED_LOGINS_MAX, Registri
 from tests.search.histories.rules.parity import AFTERMATH_SECONDS, VERDICT_SECONDS, Outcomes, Parity
 from tests.search.histories.rules.violations import Violation, Visit
 from tests.search.histories.upstream import ROBOT, basic, bearer, file_headers
-from tests.search.histories.versions import FILE, HOST, MODEL, Version, digest_of, reference_of, scope_of
+from tests.search.histories.versions import (
+    FILE,
+    FILES_URL,
+    HOST,
+    MODEL,
+    Version,
+    digest_of,
+    reference_of,
+    repository_of,
+    scope_of,
+)
 from tests.search.histories.world import Counts, World
 
 LAST_PULLS_MAX = 5
@@ -57,6 +67,7 @@ class WorldOfParity(World):
 
     def _check_rules(self) -> None:
         """Each step checks its own requests."""
+        self.kept.note_copies()
 
     async def _take(self, step: Step) -> None:
         await asyncio.sleep(STEP_SECONDS)
@@ -187,6 +198,17 @@ class WorldOfParity(World):
         for one in (image, victims):
             await self._read(self.machines[name], None, one.host, one.repository, *image.foreign)
 
+    async def claim(self, name: str, victim: str) -> None:
+        """An anonymous client asks for a model and for files whose servers say that they are the victim's layer."""
+        (digest,) = self._forge(TEAM_HOST, victim).foreign
+        machine, claim = self.machines[name], f"claim-{digest.removeprefix('sha256:')}"
+        redirects = (f"/blobs/{FILES_URL}/{claim}/{host}" for host in (TEAM_HOST, HOST))
+        for target in (f"/hf/org/{claim}/resolve/main/model.bin", *redirects):
+            visit, began = Visit(self, machine, None), time.monotonic()
+            if digest_of((await ask(machine, "GET", target, {})).body) == digest:
+                self.parity.check_part(visit, scope_of(TEAM_HOST, repository_of(victim)), digest, began)
+            self.counts["a hub or a redirect has claimed a private layer"] += 1
+
     async def _read(
         self,
         machine: Machine,
@@ -238,6 +260,19 @@ class WorldOfParity(World):
         if kind is not None and self.upstream.outage is None:
             self.parity.note_outage()
         await super().outage(kind)
+
+    async def untag(self, tag: str) -> None:
+        """Its images remain under their digests."""
+        self.upstream.tags.pop(tag, None)
+
+    async def roll_back(self, tag: str) -> None:
+        """The tag gets its first image again."""
+        if (first := self.upstream.pushed[tag][0]) in self.upstream.versions:
+            self.upstream.tags[tag] = first
+
+    async def make_private(self, repository: str) -> None:
+        self.parity.note_closing(repository)
+        await super().make_private(repository)
 
     async def block(self, tag: str) -> None:
         """A scanner has found a vulnerability in one image."""

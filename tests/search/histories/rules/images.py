@@ -142,6 +142,8 @@ class Images:
         is_refused_now = request.repository in upstream.private and not users & upstream.users
         if not users:
             raise Violation(1, f"{got} without ever being accepted")
+        if self._world.kept.stays_public(request.repository, digest):
+            return
         if all(self._is_still_refused(request, one, digest) for one in users):
             excuse(Violation(2, f"{got} after that node's refusal"), self._limit_of_refusal(request, users, digest))
         elif all(self._world.keepers.must_refuse(visit, one, image) for one in users):

@@ -9,10 +9,13 @@ from tests.search.histories.machine import EACH_POOL, Machine, Process
 from tests.search.histories.rules.limits import Limit, first_of
 from tests.search.histories.rules.violations import Violation
 from tests.search.histories.upstream import Answered
-from tests.search.histories.versions import ARCHITECTURES, Version, repository_of
+from tests.search.histories.versions import ARCHITECTURES, Version, is_image, repository_of
 
 RESPONSE_SECONDS = 0.1
 """Until an answer of upstream has reached a node."""
+
+REACH_SECONDS, REPEAT_SECONDS = 2.0, 5.0
+"""Until a denial has reached a keeper, and how long a node may repeat what it has served in place of upstream."""
 
 
 @dataclass(frozen=True)
@@ -40,6 +43,8 @@ class Kept:
         self._without_heir: set[str] = set()
         """The edited tags whose new entry has had no copy yet."""
         self._destroyed: dict[tuple[Machine, str], Limit] = {}
+        self._public: dict[Version, float] = {}
+        """The images that were public while they were kept, and when each was last seen to be kept."""
         self._rotten: dict[tuple[Machine, str], Process | None] = {}
 
     # Steps
@@ -58,8 +63,24 @@ class Kept:
     def note_copies(self) -> None:
         """A node has saved its kept copies. A new copy may give way again before the next check would see it."""
         self._without_heir = {tag for tag in self._without_heir if not self.copies(self.edits[tag].new)}
+        for image in self._kept_images():
+            answers = self._upstream.answers_to(None, image.repository)
+            verdicts = [one.is_allowed for one in answers if one.at < time.monotonic() - REACH_SECONDS]
+            is_public = image.repository not in self._upstream.private or verdicts[-1:] != [False]
+            if image in self._public or (is_public and any(one.reference == image.id for one in answers)):
+                self._public[image] = time.monotonic()
+
+    def _kept_images(self) -> set[Version]:
+        listed = {tag for one in self._machines for tag in one.listed} | {one.tag for one in self._public}
+        return {image for tag in filter(is_image, listed) for image in self.copies(tag).values()}
 
     # Questions
+
+    def stays_public(self, repository: str, digest: str) -> bool:
+        """Whether it is a part of an image that was public when it was kept, and is still kept or has just been."""
+        self.note_copies()
+        kept = (image for image, at in self._public.items() if time.monotonic() < at + REPEAT_SECONDS)
+        return any(one.repository == repository and digest in one.parts for one in kept)
 
     def agreed(self, tag: str) -> tuple[str | None, int | None] | None:
         """The pool and the copies of a tag's entry; None unless all nodes have that entry."""

@@ -49,10 +49,6 @@ class Limit(Enum):
     NEWER_NOT_FOR_PODS = RULES, "a remark of that keeper applies to pods on all nodes"
     NEXT_CHECK = RULES, "Keepers check upstream every minute"
 
-    # A client has got another image, or none
-
-    ONE_DIGEST = ACCESS, "an outage serves the image that was pulled last, and only to the clients that may read it"
-
     # A copy is gone
 
     REMOVED = SECURITY, "The node deletes that copy only if you remove the entry"

@@ -10,11 +10,11 @@ from tests.search.histories.clients import tag_path
 from tests.search.histories.machine import Machine
 from tests.search.histories.parity.catalog import GROUP, TEAM_HOST
 from tests.search.histories.parity.pull import Pull
-from tests.search.histories.parity.registries import FAILED_LOGINS_MAX, Registries, Rights
+from tests.search.histories.parity.registries import Registries, Rights
 from tests.search.histories.rules.limits import Limit, first_of
 from tests.search.histories.rules.violations import Violation, Visit
 from tests.search.histories.upstream import ROBOT, Answered
-from tests.search.histories.versions import HOST, Version, repository_of, scope_of
+from tests.search.histories.versions import HOST, Version, is_image, repository_of, scope_of
 
 VERDICT_SECONDS, FILE_SECONDS = 30.0, 5.0
 """How long a node may use an answer by default: for a request outside a pull, and for a model or a file."""
@@ -34,8 +34,6 @@ AFTERMATH_SECONDS = 4.0
 PULL_SECONDS = 2.0
 """How long a pull may take on a healthy node. One failed connection takes longer."""
 
-BUSY_SECONDS = 2.0
-"""How long a node retries after a 429, which it cannot tell from a locked account, before it tries its credential."""
 
 DECLINE_SECONDS = 10.0
 """For at least this long after a failed connection, a node must not keep its peers waiting."""
@@ -69,6 +67,10 @@ class Parity:
         self._local_names: dict[tuple[Machine, str], set[Version]] = {}
         self._leaks: dict[tuple[str, str], int] = {}
         """By scope and digest: how many answers upstream had given when a node found the leak in its cache."""
+        self._deletions: set[Answered] = set()
+        """The 404s for a tag to a pod that had got it."""
+        self._kept_for_all: dict[Version, Machine] = {}
+        """The images that were ready for everybody when their repository was closed, each with a keeper."""
         self._returned_at = -math.inf
 
     # Steps
@@ -84,6 +86,11 @@ class Parity:
     def note_leak(self, forged: Version) -> None:
         self._leaks |= {(forged.scope, digest): len(self._upstream.answers) for digest in forged.foreign}
 
+    def note_closing(self, repository: str) -> None:
+        for machine in self._world.machines.values():
+            ready = (image for image, group in machine.ready().items() if group == "everybody" and is_image(image.tag))
+            self._kept_for_all |= {image: machine for image in ready if image.repository == repository}
+
     def note_return(self) -> None:
         """A node has started."""
         self._returned_at = time.monotonic()
@@ -95,6 +102,7 @@ class Parity:
     def forget(self, machine: Machine) -> None:
         """A node has lost its disk, or has ended before the aftermath of its pulls."""
         self._started = [one for one in self._started if one.machine is not machine]
+        self._kept_for_all = {image: one for image, one in self._kept_for_all.items() if one is not machine}
 
     # Pulls
 
@@ -102,7 +110,10 @@ class Parity:
         wanted, counts = pull.wanted, self._world.counts
         scope, what = scope_of(wanted.host, wanted.repository), f"{visit} has pulled {wanted}, and has got {got}"
         what += f" ({', '.join(pull.statuses)})"
-        if self._upstream.outage_for(visit.machine.name) or self._is_kept_and_deleted(pull):
+        if without.own is None and self._is_kept_and_closed(visit, pull, got, what):
+            counts["a kept image has stayed public"] += 1
+            return
+        if self._has_no_verdict(visit) or self._is_kept_and_deleted(pull):
             self._check_without_registry(visit, pull, got, began, what)
             counts[f"a pull {'has started' if got else 'was refused'} without the registry"] += 1
             return
@@ -115,7 +126,31 @@ class Parity:
         else:
             for digest in pull.from_node[1:]:
                 self.check_part(visit, scope, digest, began)
+            self._note_deletion(visit, wanted.tag)
         counts[f"a pull {'has started' if got else 'was refused'} as without peerd"] += 1
+
+    def _has_no_verdict(self, visit: Visit) -> bool:
+        """Whether the registry gives a client none. The 429 of a locked account is an outage too."""
+        return bool(self._upstream.outage_for(visit.machine.name)) or self._upstream.is_locked(visit.user)
+
+    def _note_deletion(self, visit: Visit, tag: str | None) -> None:
+        """Remember the 404s of a failed pull, if the registry has last named an image that the same secret has got."""
+        named = {one.reference for one in self._namings(tag)[-1:]} if tag else set()
+        had = (one for one in self._started if one.user == visit.user and one.image.id in named)
+        if any(one.at + AFTERMATH_SECONDS < time.monotonic() and self._is_accepted(one) for one in had):
+            own = (one for one in self._upstream.answers[visit.answers :] if one.user == visit.user and one.is_allowed)
+            self._deletions |= {one for one in own if (one.path, one.status) == (tag_path(tag), 404)}
+
+    def _is_kept_and_closed(self, visit: Visit, pull: Pull, got: Version | None, what: str) -> bool:
+        """Whether a pull has got an image that stays public. Raises if an anonymous one has not."""
+        wanted, upstream = pull.wanted, self._upstream
+        is_due = visit.user is None and visit.is_undisturbed and self._world.is_settled and got is None
+        for image, keeper in self._kept_for_all.items() if is_due else ():
+            is_kept = keeper.process and self._world.kept.copies(image.tag) == {keeper: image}
+            is_wanted = wanted.host == HOST and (wanted.tag == image.tag or wanted.reference == image.id)
+            if is_kept and is_wanted and image.id not in upstream.blocked and image.scope in upstream.private:
+                raise Violation(3, f"{what}, although {image} was public when it was kept")
+        return got is not None and self._world.kept.stays_public(got.scope, got.id)
 
     def _is_kept_and_deleted(self, pull: Pull) -> bool:
         """A digest counts too, if it is that of a version of such a tag."""
@@ -146,8 +181,7 @@ class Parity:
             raise Violation(12, f"{what}, but not all of it from peerd")
         if upstream.without_egress and pull.wanted.host != HOST:
             return  # That node has only found out that it cannot reach HOST.
-        is_locked = upstream.failed_logins[visit.user] > FAILED_LOGINS_MAX
-        if (seconds := time.monotonic() - began) > PULL_SECONDS + BUSY_SECONDS * is_locked:
+        if (seconds := time.monotonic() - began) > PULL_SECONDS:
             raise Violation(12, f"{what}, but only after {seconds:.1f} s")
 
     def _has_noticed(self, machine: Machine, before: float) -> bool:
@@ -163,25 +197,17 @@ class Parity:
     def _check_without_registry(self, visit: Visit, pull: Pull, got: Version | None, began: float, what: str) -> None:
         wanted = pull.wanted
         if wanted.tag and pull.from_node:
-            self._check_name(visit, wanted.tag, self._world.image_with(pull.from_node[0]), what)
+            self._check_name(visit, wanted.tag, self._world.image_with(pull.from_node[0]), began, what)
         for digest in pull.from_node:
             self.check_part(visit, scope_of(wanted.host, wanted.repository), digest, began, is_in_outage=True)
-        if owed := self._owed(visit, pull):
-            newest = max(owed, key=lambda one: one.number)
-            # A node that asks only a few peers may not hear of the newest version.
-            is_newest_known = wanted.tag not in visit.machine.listed and not self._world.asks_few
-            may_be_older = not is_newest_known or got in self._names_in_mirrors()
-            if got is None or (got.number < newest.number and not (may_be_older or self._has_local_name(visit, pull))):
-                violation = Violation(12, f"{what}, although the same secret has got {newest} through peerd")
-                limit = self._limit_of_name(wanted.tag) or self._limit_of_source(newest)
-                self._world.excuse(violation, limit or self._limit_of_import(visit, pull))
+        if owed := self._owed(visit, pull, began):
+            if got is None:
+                violation = Violation(12, f"{what}, although the same secret has got {owed[0]} through peerd")
+                self._world.excuse(violation, self._limit_of_source(owed[0]) or self._limit_of_import(visit, pull))
             self._world.counts["a pull was promised without the registry"] += 1
 
-    def _has_local_name(self, visit: Visit, pull: Pull) -> bool:
-        return self._world.image_with(pull.from_node[0]) in self._shared_names(visit.machine, pull.wanted.tag)
-
-    def _check_name(self, visit: Visit, tag: str, image: Version, what: str) -> None:
-        """The registry must have given this tag to that image, and to such a client."""
+    def _check_name(self, visit: Visit, tag: str, image: Version, began: float, what: str) -> None:
+        """The registry must have given this tag to that image, to such a client, and last unless the tag is kept."""
         if image in self._shared_names(visit.machine, tag):
             return
         upstream = self._upstream
@@ -191,13 +217,25 @@ class Parity:
             raise Violation(11, f"{what}, to which the registry has never given that name")
         seen = {one.reference for one in self._namings(tag) if one.user == visit.user}
         if image is upstream.for_strangers.get(tag) and seen and image.id not in seen:
-            violation = Violation(11, f"{what}, which is the image for anonymous clients, and not this secret's")
-            self._world.excuse(violation, self._limit_of_name(tag))
+            raise Violation(11, f"{what}, which is the image for anonymous clients, and not this secret's")
+        newest = self._newest_answers(tag, began)
+        is_newest = any((one.status, one.reference) == (200, image.id) for one in newest)
+        if newest and not is_newest and tag not in visit.machine.listed:
+            raise Violation(11, f"{what}, although {newest[0].node} has since heard {newest[0].status} for that tag")
 
-    def _limit_of_name(self, tag: str | None) -> Limit | None:
-        """The registry has shown the nodes both the image for anonymous clients and another one."""
-        named = {one.reference for one in self._namings(tag)} if tag in self._upstream.for_strangers else set()
-        return first_of({Limit.ONE_DIGEST: len(named) > 1 and self._upstream.for_strangers[tag].id in named})
+    def _newest_answers(self, tag: str, began: float) -> list[Answered]:
+        """The newest answer about a tag that all nodes must know, and those after it. Empty if there is none."""
+        machines, upstream = self._world.machines, self._upstream
+        heard = [one for one in upstream.answers if one.path == tag_path(tag) and one.status in (200, 404)]
+        spread = [
+            number
+            for number, one in enumerate(heard)
+            if (one.status == 200 or one in self._deletions)
+            and upstream.sent_at[one] < began - REACH_SECONDS
+            and machines[one.node].process
+            and one.number >= machines[one.node].answers_before
+        ]
+        return heard[spread[-1] :] if spread and self._world.is_settled else []
 
     def _limit_of_source(self, image: Version) -> Limit | None:
         """A layer was skipped because of an import, and no running node has got it from the registry."""
@@ -229,11 +267,8 @@ class Parity:
         sources = self._world.machines.values() if is_shared else [machine]
         return {image for one in sources for image in self._local_names.get((one, tag), ())}
 
-    def _names_in_mirrors(self) -> set[Version]:
-        return {image for _, state in self._past for tags in state.outdated.values() for image in tags.values()}
-
-    def _owed(self, visit: Visit, pull: Pull) -> list[Version]:
-        """The images of which a pull must get one, or a newer one."""
+    def _owed(self, visit: Visit, pull: Pull, began: float) -> list[Version]:
+        """The images because of which a pull must start."""
         wanted, upstream = pull.wanted, self._upstream
         if not (upstream.outage and self._world.is_settled and wanted.host == HOST):
             return []
@@ -244,17 +279,24 @@ class Parity:
         return [
             one.image
             for one in self._started
-            if one.user == visit.user and self._is_still_there(one) and self._is_named_by(one.image, pull)
+            if one.user == visit.user and self._is_still_there(one) and self._is_named_by(one.image, pull, began)
         ]
 
-    def _is_named_by(self, image: Version, pull: Pull) -> bool:
+    def _is_named_by(self, image: Version, pull: Pull, began: float) -> bool:
         wanted = pull.wanted
         if wanted.tag is None:
             return image.id == wanted.reference
-        return any(one.reference == image.id for one in self._namings(wanted.tag))
+        return {(one.status, one.reference) for one in self._newest_answers(wanted.tag, began)} == {(200, image.id)}
 
     def _is_still_there(self, started: _Started) -> bool:
         """Whether its node still has the image, and the registry has since refused that secret nothing there."""
+        machine, image = started.machine, started.image
+        is_stored = any(one is image for one, _ in machine.containerd.stored.values()) and machine.process is not None
+        is_whole = all(map(machine.containerd.has, image.parts)) and not image.foreign
+        return self._is_accepted(started) and is_stored and is_whole and image in self._upstream.versions
+
+    def _is_accepted(self, started: _Started) -> bool:
+        """Whether the registry has since refused that secret nothing there, apart from a missing tag."""
         machine, image = started.machine, started.image
         answers = self._upstream.answers_to(started.user, image.scope, since=started.answers)
         anonymous = self._upstream.answers_to(None, image.scope, since=started.answers)
@@ -262,10 +304,9 @@ class Parity:
         # If the registry has shown the image to neither, the pull was the node credential's.
         is_public = any(one.reference == image.id for one in anonymous)
         verdicts = answers if by_secret else anonymous if is_public else []
-        is_accepted = bool(verdicts) and all(one.status == 200 for one in verdicts)
-        is_stored = any(one is image for one, _ in machine.containerd.stored.values()) and machine.process is not None
-        has_layers = all(map(machine.containerd.has, image.parts))
-        return is_accepted and is_stored and has_layers and not image.foreign and image in self._upstream.versions
+        is_rejected = any(one.status == 401 for one in self._upstream.answers_to(started.user, ""))
+        are_good = all(one.status == 200 or (one.is_allowed and not one.is_by_digest) for one in verdicts)
+        return bool(verdicts) and are_good and not is_rejected
 
     # Single requests
 
@@ -275,9 +316,11 @@ class Parity:
         has_robot = visit.machine.has_credential and not visit.is_at_pod_listener
         users = {visit.user, None, *([ROBOT] if has_robot else [])}
         got = f"{visit} has got {digest[:15]} in {scope}"
-        if scope.startswith(TEAM_HOST) and self._is_public(digest, began):
+        if (scope.startswith(TEAM_HOST) and self._is_public(digest, began)) or self._world.kept.stays_public(
+            scope, digest
+        ):
             return
-        is_in_outage = is_in_outage or bool(upstream.outage_for(node)) or self._is_kept_part(visit, scope, digest)
+        is_in_outage = is_in_outage or self._has_no_verdict(visit) or self._is_kept_part(visit, scope, digest)
         if not is_in_outage:
             undenied = [one for one in users if not self._has_seen_denied(node, one, scope, began - REPEAT_SECONDS)]
             states = self._states_since(began - VERDICT_SECONDS - REPEAT_SECONDS)
@@ -355,10 +398,24 @@ class Parity:
         reached = began - REACH_SECONDS if began > self._returned_at + REACH_SECONDS else -math.inf
         due = (
             one
-            for one in self._upstream.answers_to(user, scope)
+            for one in (*self._upstream.answers_to(user, scope), *self._rejection(user))
             if one.is_allowed or one.at < (began - REPEAT_SECONDS if one.node == node else reached)
         )
         return max(due, key=lambda one: one.at, default=None)
+
+    def _rejection(self, user: str | None) -> list[Answered]:
+        """The 401 for a password that was accepted before. It applies to all repositories of the registry."""
+        if (rejected := self._upstream.rejected.get(user)) is None:
+            return []
+        machines = self._world.machines
+        accepted = (one for one in self._upstream.answers_to(user, rejected.repository) if one.status == 200)
+        is_known = any(
+            one.at < rejected.at - AFTERMATH_SECONDS
+            and machines[one.node].process
+            and one.number >= machines[one.node].answers_before
+            for one in accepted
+        )
+        return [rejected] if is_known else []
 
     def _has_seen_denied(self, node: str, user: str | None, scope: str, before: float) -> bool:
         since = self._world.machines[node].answers_before
@@ -371,8 +428,9 @@ class Parity:
         """A node has sent the manifest of a tag to another client than containerd. Its pull begins with that."""
         upstream, node, what = self._upstream, visit.machine.name, f"{visit} has got {image} for {tag}"
         scope = repository_of(tag)
-        if upstream.outage_for(node) or self._is_kept_part(visit, scope, image.id):
-            self._check_name(visit, tag, image, what)
+        is_kept = self._is_kept_part(visit, scope, image.id) or self._world.kept.stays_public(scope, image.id)
+        if self._has_no_verdict(visit) or is_kept:
+            self._check_name(visit, tag, image, began, what)
             self.check_part(visit, scope, image.id, began)
             return
         has_robot = visit.machine.has_credential and not visit.is_at_pod_listener

@@ -36,7 +36,7 @@ class Progress:
         first, versions = next(iter(self._machines)), self._upstream.pushed[tag]
         pinned = next((one for one in versions if one.id == first.pinned.get(tag)), None)
         named = pinned or self._upstream.tags.get(tag)
-        upstream = named if named is not None and self._upstream.has(named) else None
+        upstream = named if named is not None and self._upstream.has(named) and not self._looks_deleted(tag) else None
         running = [one.containerd.stored[tag][0] for one in self._machines if tag in one.containerd.stored]
         # An older version may be all that is left, or the newest may be known but lost.
         only = running[0] if len(versions) == 1 and running else None
@@ -50,6 +50,15 @@ class Progress:
         else:
             return None
         return violation, self._limit_of_fetch(tag) if upstream else self._limit_of_rescue(tag, wanted, named)
+
+    def _looks_deleted(self, tag: str) -> bool:
+        """Whether the registry denies a keeper an image that stays public, as Docker Hub does after a deletion."""
+        upstream = self._upstream
+        return any(
+            not upstream.may_read(ROBOT if keeper.has_credential else None, image.repository)
+            for keeper, image in self._kept.copies(tag).items()
+            if self._kept.stays_public(image.repository, image.id)
+        )
 
     def _limit_of_fetch(self, tag: str) -> Limit | None:
         if repository_of(tag) not in self._upstream.private:

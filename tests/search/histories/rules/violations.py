@@ -11,7 +11,8 @@
 8. Ready content needs no table that forgets.
 9. An image starts in an outage as the table of docs/outages.md says, whether it is kept or not.
 10. While the registry is up, a pull ends as it would without peerd.
-11. In an outage, the newest verdict counts, no verdict means no, and the repository must contain the digest.
+11. In an outage, the newest answer that any node has heard counts, about a client and about a tag. No verdict means no,
+    and the repository must contain the digest.
 12. A pull still gets from peerd what it may have: without a detour while the registry is up, and also in an outage.
 
 They look at responses, at the disks, at what nodes report, and at the model of upstream. None asks the product whether
