@@ -72,7 +72,7 @@ HEADROOM_BYTES = 16 << 20
 """The bytes of the quota that are set aside for files that are not counted individually.
 
 These are the cache's own folders, the empty files that record denied credentials, `labels.json`, `totals.json`,
-`pulls.json`, the overhead of `ENTRIES_UNCOUNTED` entries, and evicted entries that are not deleted yet.
+`pulls.json`, `pulls.log`, the overhead of `ENTRIES_UNCOUNTED` entries, and evicted entries that are not deleted yet.
 """
 
 CONTENT_BYTES_MIN = 64 << 20

@@ -18,6 +18,7 @@ A change to one of these files needs a step in `app.migrations` (docs/developmen
         v2/labels.json              the names that clients have requested
         v2/totals.json              the node's delivered and downloaded bytes (`app/observability/formats.py`)
         v2/pulls.json               recent pulls and downloads, and unused prepared layers (`app/admin/formats.py`)
+        v2/pulls.log                what has changed since pulls.json was written
         v2/kept.json                which content is never evicted (`app/keep/formats.py`)
         v2/.migrated.json.3         empty; the migration to that format has finished
         v2/trash/                   what is being deleted; emptied at start
@@ -151,6 +152,7 @@ class Layout:
         self.labels = self._base / "labels.json"
         self.totals = self._base / "totals.json"
         self.pulls = self._base / "pulls.json"
+        self.pull_changes = self._base / "pulls.log"
         self.kept = self._base / "kept.json"
         self.trash = self._base / "trash"
 

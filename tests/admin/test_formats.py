@@ -1,12 +1,17 @@
 """Stored labels, totals and pulls, and reported downloads. A change of what is stored needs `app/migrations`."""
 
+import asyncio
 import json
+import shutil
+import zlib
+from collections.abc import Callable
+from dataclasses import replace
 from pathlib import Path
 from unittest.mock import MagicMock
 
 import pytest
 
-from app.admin.stored_reports import StoredReports
+from app.admin.stored_reports import LOG_BYTES_MAX, SAVE_SECONDS, StoredReports
 from app.cache.layout import Layout, read_whole, write_whole
 from app.content.byte_range import ByteRange
 from app.content.digest import Digest
@@ -21,6 +26,7 @@ from app.observability.metrics import Metrics
 from app.observability.upstream_copies import UpstreamDownloads
 from app.peer_rpc.documents import Load
 from app.pull_tracker.record import Bytes, Pull
+from app.pull_tracker.tracker import RECORDS_MAX
 from app.pull_tracker.watch import Pulls
 
 LABELS = [
@@ -94,13 +100,14 @@ PULLS = {"pulls": [PULL], "prepared_at": {DIGEST: 8.5}, "downloads": [{"blob": "
 
 
 class Process:
-    """A process that has served 100 bytes, and may show no image's name."""
+    """A process that has served 100 bytes, and may show only the image names in `shown`."""
 
     def __init__(self, folder: Path) -> None:
         self.pulls = Pulls(MagicMock(), Metrics("a"), is_first_run=False)
         self.downloads = UpstreamDownloads("auto")
         load = Load(0, 0, 100, 0, 0, 0, 0, 0, 0)
-        self.reports = StoredReports(Layout(folder), lambda: load, self.pulls, self.downloads, lambda _: set())
+        self.shown: set[str] = set()
+        self.reports = StoredReports(Layout(folder), lambda: load, self.pulls, self.downloads, self.shown.intersection)
 
 
 async def test_totals_and_pulls_are_read_and_written_without_private_names(tmp_path: Path) -> None:
@@ -140,3 +147,80 @@ async def test_files_that_cannot_be_used_cost_only_their_figures(
         pass
     assert json.loads(read_whole(tmp_path / "v2/totals.json"))["delivered"] == 100
     assert "could not save" in caplog.text
+
+
+async def test_changes_are_read_up_to_the_first_line_that_does_not_belong(tmp_path: Path) -> None:
+    text = json.dumps(PULLS)
+    write_whole(tmp_path / "v2/pulls.json", text)
+    added = {"pulls": [PULL | {"began_at": 9}], "prepared_at": {}, "downloads": []}
+    line = json.dumps({"added": added, "dropped_pulls": [0], "used_layers": [DIGEST], "dropped_downloads": [0]})
+    (tmp_path / "v2/pulls.log").write_text(f"{zlib.crc32((text + line).encode()):08x} {line}\n00000000 {line[:9]}")
+    process = Process(tmp_path)
+    async with process.reports.stored():
+        assert [one.began_at for one in process.pulls.records()] == [9]
+        assert (process.pulls.served_bytes.unused_layers(), process.downloads.of_registries()) == ({}, ())
+
+
+def pull_at(began_at: int) -> Pull:
+    return Pull(image="reg.test/app:v1", registry="reg.test", began_at=began_at, bytes=Bytes())
+
+
+@pytest.fixture
+def without_threads(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A save then ends before virtual time goes on."""
+
+    async def call[Result](function: Callable[[], Result]) -> Result:
+        return function()
+
+    monkeypatch.setattr(asyncio, "to_thread", call)
+
+
+async def records_after_a_kill(folder: Path) -> list[Pull]:
+    copy = shutil.copytree(folder, folder.with_name("killed"), dirs_exist_ok=True)
+    later = Process(copy)
+    async with later.reports.stored():
+        return later.pulls.records()
+
+
+@pytest.mark.usefixtures("without_threads")
+async def test_a_pull_writes_only_its_own_record(tmp_path: Path) -> None:
+    folder = tmp_path / "cache"
+    process = Process(folder)
+    process.shown.add("reg.test/app:v1")
+    process.pulls.restore(map(pull_at, range(RECORDS_MAX)))
+    async with process.reports.stored():
+        await asyncio.sleep(SAVE_SECONDS + 1)
+        before = (folder / "v2/pulls.json").read_bytes()
+        for number in range(4):
+            process.pulls.restore([pull_at(RECORDS_MAX + number)])
+            await asyncio.sleep(2 * SAVE_SECONDS)
+        assert (folder / "v2/pulls.json").read_bytes() == before
+        assert (folder / "v2/pulls.log").stat().st_size < 4 << 10
+        assert await records_after_a_kill(folder) == process.pulls.records()
+
+        for number in range(2, 6):
+            process.pulls.restore(pull_at(number * RECORDS_MAX + place) for place in range(RECORDS_MAX // 2))
+            await asyncio.sleep(SAVE_SECONDS)
+            assert sum(one.stat().st_size for one in folder.glob("v2/*.log")) <= LOG_BYTES_MAX
+        process.pulls.restore([pull_at(9 * RECORDS_MAX)])
+        await asyncio.sleep(SAVE_SECONDS)
+    assert not (folder / "v2/pulls.log").exists(), "the previous release reads only pulls.json"
+    assert await records_after_a_kill(folder) == process.pulls.records()
+
+
+@pytest.mark.usefixtures("without_threads")
+async def test_name_that_is_no_longer_shown_leaves_the_disk(tmp_path: Path) -> None:
+    process = Process(tmp_path)
+    process.shown.add("reg.test/gone:v1")
+
+    def is_on_disk() -> bool:
+        return any(b"gone" in one.read_bytes() for one in (tmp_path / "v2").iterdir())
+
+    async with process.reports.stored():
+        await asyncio.sleep(SAVE_SECONDS + 1)
+        process.pulls.restore([replace(pull_at(1), image="reg.test/gone:v1")])
+        await asyncio.sleep(SAVE_SECONDS)
+        assert is_on_disk()
+        process.shown.clear()
+        await asyncio.sleep(SAVE_SECONDS)
+        assert not is_on_disk()

@@ -109,6 +109,7 @@ def test_other_paths() -> None:
         "labels": "cache/v2/labels.json",
         "totals": "cache/v2/totals.json",
         "pulls": "cache/v2/pulls.json",
+        "pull_changes": "cache/v2/pulls.log",
         "kept": "cache/v2/kept.json",
         "trash": "cache/v2/trash",
     }
