@@ -83,7 +83,7 @@ class PullLists:
             if name != self._me and count == share < wanted:
                 missing[name] = "truncated"
         rollout = None
-        if image is not None and (pulls := rollouts.of_newest_version(found)):
+        if image is not None and (pulls := rollouts.of_latest_rollout(found)):
             rollout = rollouts.summary(pulls)
             copies = await self._copies(rollout, pulls, responses, has_all_pulls=not missing)
             rollout = rollout.model_copy(update={"copies": copies})

@@ -10,20 +10,44 @@ from app.observability.formats import BlobDownload
 _FAILED = ("failed", "abandoned")
 
 
-def of_newest_version(pulls: Iterable[Pull]) -> list[Pull]:
-    """Return the pulls of the version whose first pull began last, oldest first.
+def of_latest_rollout(pulls: Iterable[Pull]) -> list[Pull]:
+    """Return the pulls of the version that was rolled out last, oldest first.
 
-    Nodes that still pull the previous version during a rollout therefore do not change the choice. A pull that failed
-    before it had a digest belongs to the version that its name resolved to next, or else last.
+    A rollout begins with a version's first pull, or when a node changes from the current version to another, as in a
+    rollback. Nodes that still pull the previous version during a rollout therefore do not change the choice. After a
+    rollback, the pulls from the version's first rollout are left out.
+    """
+    versions = _with_versions(pulls)
+    known: dict[str | None, None] = {}
+    on_node: dict[str, str | None] = {}
+    current = None
+    start = 0
+    for place, (version, pull) in enumerate(versions):
+        has_changed = pull.node in on_node and on_node[pull.node] == current != version
+        if version not in known or has_changed:
+            current = version
+            start = place
+        known.setdefault(version)
+        on_node[pull.node] = version
+    # An old pod that restarts during a rollout looks like a rollback, until the next node gets the newest version.
+    if current == next(reversed(known), None):
+        start = 0
+    return [pull for version, pull in versions[start:] if version == current]
+
+
+def _with_versions(pulls: Iterable[Pull]) -> list[tuple[str | None, Pull]]:
+    """Return each pull with its version, oldest first.
+
+    A pull that failed before it had a digest belongs to the version that its name resolved to next, or else last.
     """
     oldest_first = sorted(pulls, key=lambda one: one.started_at)
     digests = {one.image: one.digest for one in oldest_first if one.digest}
-    versions: defaultdict[str | None, list[Pull]] = defaultdict(list)
+    versions = []
     for pull in reversed(oldest_first):
         if pull.digest:
             digests[pull.image] = pull.digest
-        versions[digests.get(pull.image, pull.image)].append(pull)
-    return max(versions.values(), key=lambda version: version[-1].started_at, default=[])[::-1]
+        versions.append((digests.get(pull.image, pull.image), pull))
+    return versions[::-1]
 
 
 def summary(pulls: Sequence[Pull]) -> Rollout:

@@ -94,3 +94,22 @@ async def test_tag_that_was_never_resolved_has_failures_but_no_figures() -> None
     rollout = (await listed(a=node([FAILED, V1]))).rollout
     assert rollout is not None
     assert (rollout.image, rollout.failed_pulls, rollout.median_seconds, rollout.copies) == (V2.image, 1, None, None)
+
+
+def rollout_of(found: PullList) -> tuple[str | None, float, int]:
+    assert found.rollout is not None
+    return found.rollout.image, found.rollout.started_at.timestamp(), found.rollout.nodes
+
+
+async def test_summary_after_a_rollback_is_about_the_rollback() -> None:
+    found = await listed(
+        a=node([replace(V1, began_at=200, seconds=2), V2, V1]),
+        b=node([replace(V1, began_at=210, seconds=2), V1]),
+        not_yet=node([V2, V1]),
+    )
+    assert rollout_of(found) == (V1.image, 200, 2)
+
+
+async def test_old_pod_that_restarts_during_a_rollout_costs_the_summary_no_pull() -> None:
+    found = await listed(a=node([replace(V1, began_at=110), V2, V1]), b=node([replace(V2, began_at=120), V1]))
+    assert rollout_of(found) == (V2.image, 100, 2)
