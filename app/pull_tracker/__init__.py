@@ -55,5 +55,6 @@ The modules
 -----------
 
     pure   `record` is the result, `tracker` has the states, `served_bytes` rule 3, and `open_pull` rules 2 and 4
+           `commands` has the much simpler pulls of `peerd pull`, which are only listed
     I/O    `watch` connects them to the routes, to containerd, to the clock, and to the log and the metrics
 """

@@ -91,7 +91,7 @@ class Tracker:
         return [*self._ended, *(one.pull for one in self._unread)]
 
     def restore(self, pulls: Iterable[Pull]) -> None:
-        """Add the records of an earlier peerd process, which has already reported them."""
+        """Add records that are only listed: those of an earlier peerd process, and those of peerd's own commands."""
         self._ended.extend(pulls)
 
     # Requests

@@ -19,6 +19,7 @@ from app.download.fill import Fill
 from app.download.wait_cause import WaitCause
 from app.errors import ContentUnknown, LoginWanted, PeerdError, UpstreamDenied, UpstreamForbidden, UpstreamUntrusted
 from app.observability.metrics import Metrics
+from app.pull_tracker.commands import CommandPulls
 from app.pull_tracker.open_pull import REFUSED, ContainerdRequest, OpenPull
 from app.pull_tracker.record import Pull
 from app.pull_tracker.tracker import Tracker
@@ -58,6 +59,7 @@ class Pulls:
         self._metrics = metrics
         self._tracker = Tracker(self._ended)
         self.served_bytes = self._tracker.served_bytes
+        self.of_commands = CommandPulls(lambda pull: self._tracker.restore([pull]), time.time)
         self._followers: list[Callable[[Pull], None]] = []
         self._work_followers: list[Callable[[Sequence[OpenPull]], None]] = []
         self._starvation_followers: list[Callable[[float], None]] = []
@@ -84,7 +86,8 @@ class Pulls:
 
     def records(self) -> list[Pull]:
         """Return the running and the recent pulls, newest first."""
-        return self._tracker.records(time.time())
+        pulls = [*self.of_commands.running(), *self._tracker.records(time.time())]
+        return sorted(pulls, key=lambda one: -one.began_at)
 
     def ended(self) -> list[Pull]:
         """Return the recent pulls that have ended, in that order."""

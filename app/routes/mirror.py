@@ -27,6 +27,7 @@ from app import docker_hub
 from app.access.checks.tags import Staleness
 from app.content.digest import Digest
 from app.content.location import BlobInRegistry, ListInRegistry, ManifestInRegistry
+from app.content.manifest_document import children
 from app.content.pull_token import PullToken
 from app.content.reference import tag_or_digest
 from app.errors import (
@@ -84,6 +85,7 @@ async def get_manifest(
 ) -> Response:
     """Respond with a manifest, by tag or digest; see openapi/peerd.yaml."""
     node = node_of(request)
+    began = time.monotonic()
     registry, repository = _image(request, name, ns or oci_namespace)
     location = ManifestInRegistry(
         registry,
@@ -123,6 +125,9 @@ async def get_manifest(
     headers |= {"Content-Type": found.media_type, "Content-Length": str(len(found.data))}
     if request.method == "HEAD":
         return Response(headers=headers)
+    if clients.is_peerd_command(request.scope["headers"]):
+        listed = children(found.data, found.media_type)
+        node.pulls.of_commands.manifest_sent(location, found.digest, listed, time.monotonic() - began)
     return _ManifestResponse(node, found, headers)
 
 
@@ -195,16 +200,27 @@ async def get_blob(
         )
     if request.method == "HEAD":
         return Response(headers={**headers, "Content-Length": str(size), "Content-Type": _BLOB_TYPE})
-    if is_pull := clients.is_containerd(request.scope["headers"]):
+    if clients.is_containerd(request.scope["headers"]):
         found = await _for_containerd(request, found, location)
     content = FoundContent(found, headers, _BLOB_TYPE, "blob", node.access, node.transfers, timeout)
-    if is_pull:
-        content = replace(content, observer=partial(node.pulls.sending, location, size))
-    else:
-        node.pulls.read(size)
-        node.fast_path.remember(request, content)
+    content = _tracked(request, content, location, size)
     requested = parse_range(range_) if conditions.if_range_holds(if_range, etag, None) else None
     return await content.respond(requested, request.scope, time.monotonic() - began)
+
+
+def _tracked(request: Request, content: FoundContent, location: BlobInRegistry, size: int) -> FoundContent:
+    """Return `content` so that its response counts for the client's pull, if the client's pulls are recorded.
+
+    Repeated requests of other clients may take the fast path, which records no pulls.
+    """
+    node = node_of(request)
+    if clients.is_containerd(request.scope["headers"]):
+        return replace(content, observer=partial(node.pulls.sending, location, size))
+    if clients.is_peerd_command(request.scope["headers"]):
+        return replace(content, around=partial(node.pulls.of_commands.sending, location))
+    node.pulls.read(size)
+    node.fast_path.remember(request, content)
+    return content
 
 
 async def _for_containerd(request: Request, found: Found, location: BlobInRegistry) -> Found:

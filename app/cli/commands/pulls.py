@@ -1,4 +1,4 @@
-"""`peerd pulls`: lists containerd's pulls on a node or in the cluster."""
+"""`peerd pulls`: lists the image pulls on a node or in the cluster."""
 
 from collections.abc import Iterator
 from functools import partial
@@ -52,12 +52,12 @@ _WAITS = {"upstream": "the registry", "disk": "the cache's disk", "containerd": 
 def command(
     *, node: NodeClient, key: bytes | None, image: str | None, cluster: bool, limit: int, as_json: bool
 ) -> None:
-    """List containerd's recent pulls, newest first: their duration, their sources, and what they mostly waited for.
+    """List recent image pulls, newest first: their duration, their sources, and what they mostly waited for.
 
     IMAGE is a name or a part of it, without a tag for all its tags, or the beginning of a digest. Private images have
     their names only if this command can read the node's --tls-key, as it can in the node's pod.
 
-    With --cluster and IMAGE, a summary of the newest version comes first: nodes, median, slowest, copies and failures.
+    With --cluster and IMAGE, a summary of the latest rollout comes first: nodes, median, slowest, copies and failures.
     Only ten pulls follow it, unless you give --limit. With --cluster, the exit code is 1 if a node did not respond.
     """
     recognise(node)

@@ -77,6 +77,11 @@ def is_containerd(headers: Headers) -> bool:
     return _first(headers, b"user-agent").startswith(_CONTAINERD)
 
 
+def is_peerd_command(headers: Headers) -> bool:
+    """Return whether one of peerd's own commands, such as `peerd pull`, sent the request."""
+    return _first(headers, b"user-agent") == b"peerd-cli"
+
+
 def is_overlaybd(headers: Headers) -> bool:
     """Return whether overlaybd sent the request. overlaybd never falls back from its proxy, but follows redirects."""
     return _first(headers, b"user-agent").startswith(_OVERLAYBD)

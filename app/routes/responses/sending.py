@@ -216,6 +216,7 @@ class FoundContent:
         headers: the headers that every response has.
         mirror_timeout: the timeout for clients that can fall back to the registry; None for files.
         observer: records the response in the statistics of containerd's pull. Multipart responses are not recorded.
+        around: returns a context manager that lasts as long as the transfer. It records a pull by `peerd pull`.
         resumes: remembers interrupted downloads of files, to check them when they are resumed; None for blobs.
     """
 
@@ -228,6 +229,7 @@ class FoundContent:
     mirror_timeout: MirrorTimeout | None = None
     observer: Observer | None = None
     resumes: Resumes | None = None
+    around: Callable[[Transfer], AbstractContextManager[None]] | None = None
 
     async def respond(
         self, requested: Sequence[RequestedRange] | None, scope: Mapping[str, Any], waited_seconds: float = 0.0
@@ -244,6 +246,8 @@ class FoundContent:
             key = self.found.content.key.text
             recording = self.transfers.transfer(key, self.kind, selection.total, scope[CORRELATION_ID])
             transfer = stack.enter_context(recording)
+            if self.around is not None:
+                stack.enter_context(self.around(transfer))
             if self.observer is not None and len(selection.wanted) == 1:
                 waits_for = readable.waits_for if isinstance(readable, Reading) else lambda: UPSTREAM
                 start = selection.ranges[0].start if selection.ranges else 0
