@@ -1102,6 +1102,13 @@ paths:
       parameters:
         - $ref: "#/components/parameters/AllNodes"
         - $ref: "#/components/parameters/ImageFilter"
+        - name: search
+          in: query
+          description: >-
+            Only items with this text in their name, ID or source, in any case. Twelve or more digits of a digest or key also find the images and
+            models that contain it. A name that the client may not see matches nothing.
+          schema: { type: string, maxLength: 1000 }
+          example: app
         - $ref: "#/components/parameters/KeyProof"
         - name: limit
           in: query
@@ -1140,10 +1147,10 @@ paths:
     get:
       operationId: list_pulls
       tags: [operations]
-      summary: List containerd's pulls
+      summary: List image pulls
       description: |
-        How long each pull took, where its layers came from, and what it mostly waited for, as `peerd pulls` shows it. Each node remembers its
-        last 1,000 pulls, also after a restart.
+        The pulls by containerd and by `peerd pull`: how long each took, where its layers came from, and what it mostly waited for, as
+        `peerd pulls` shows it. Each node remembers its last 1,000 pulls, also after a restart.
 
         An image has its name if `/api/v1/items` would show that name, or if the request has `X-Peerd-Key-Proof`.
       parameters:
@@ -2812,7 +2819,7 @@ components:
           items: { $ref: "#/components/schemas/MissingNodes" }
         holders:
           type: [array, "null"]
-          description: With `image`, the nodes that have each of the items; otherwise null.
+          description: With `image` or `search`, the nodes that have each of the items; otherwise null.
           items: { $ref: "#/components/schemas/Holders" }
     NodesByState:
       type: object
@@ -2840,7 +2847,9 @@ components:
 
     Holders:
       type: object
-      description: The nodes that have an image. `complete` and `partial` say how much of it they can serve to peers.
+      description: >-
+        The nodes that have an item. `complete` and `partial` say how much of it they can serve to peers. A file, model or blob is only ever `cached`
+        or `partly_cached`.
       required: [id, complete, partial, states]
       properties:
         id: { type: string, description: The item's `id`. }
@@ -2869,7 +2878,7 @@ components:
         held_bytes: { type: integer, minimum: 0, description: "How much of it is there; in a cluster, on the node that has the most." }
         nodes: { type: integer, minimum: 1, description: Number of nodes that have any of it. }
         complete_nodes: { type: integer, minimum: 0, description: Number of nodes that have all of it. }
-        last_read_at: { type: [string, "null"], format: date-time, description: "Last read of any part, in UTC; null if there was none since the start." }
+        last_read_at: { type: [string, "null"], format: date-time, description: "Last read of any part from the cache since the start, or last pull by containerd, in UTC; otherwise null." }
         states:
           description: For an image, how many nodes have it in each state; otherwise null.
           default: null
@@ -2903,7 +2912,7 @@ components:
         private_names: { type: boolean, description: Whether the request has proved that it may see the names of private images. }
         now: { type: string, format: date-time, description: "The time of the node that answers, in UTC." }
         rollout:
-          description: With `image`, the summary of its newest version, whatever the `limit`; null without `image`, or without pulls.
+          description: With `image`, the summary of the version that was rolled out last, whatever the `limit`; null without `image`, or without pulls.
           oneOf: [{ $ref: "#/components/schemas/Rollout" }, { type: "null" }]
 
     Rollout:

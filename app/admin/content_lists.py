@@ -14,7 +14,7 @@ from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Se
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from functools import partial
-from typing import Literal
+from typing import Literal, NamedTuple
 
 from app.access.records.store import FactStore
 from app.access.rules.policy import Mode
@@ -29,19 +29,19 @@ from app.content.digest import Digest
 from app.content.key import ContentKey
 from app.content.manifest_document import DOCUMENT_SIZE_MAX, children, is_document_type
 from app.content.names import Name
-from app.content.reference import is_image
 from app.content.url_names import public_name
 from app.errors import SourceError
 from app.hub.formats import LISTING_TYPE, RESPONSE_TYPE
 from app.observability.content_labels import Labels, is_shown
 from app.observability.formats import Label
-from app.peer_rpc.calls import ITEMS
-from app.peer_rpc.documents import PART_DIGITS, ItemsRequest, NodeItems
+from app.peer_rpc.calls import ITEMS, LIST_SECONDS
+from app.peer_rpc.documents import PART_DIGITS, NodeItems
 from app.peer_rpc.nodes import OtherNodes
+from app.peer_rpc.reports import EVERYTHING, IDS_MAX, ItemFilter, ItemQuery
 
 log = logging.getLogger(__name__)
 
-CLUSTER_SECONDS = 20.0
+CLUSTER_SECONDS = LIST_SECONDS
 """How long this node waits for the other nodes' responses when it builds a cluster-wide list.
 
 Nodes that have not responded by then are reported as missing.
@@ -68,18 +68,22 @@ MISSING_NAMES_MAX = 10
 Kind = Literal["image", "file", "model", "blob"]
 Reason = Literal["no_answer", "truncated"]
 _STATES = tuple(StateCounts.model_fields)
-_ByNode = Mapping[str, Sequence[Item]]
 
 
 @dataclass(frozen=True, slots=True)
 class _LocalContent:
-    """A manifest, blob or file on this node. The node has `count` of its `size` bytes."""
+    """A manifest, blob or file on this node. The node has `count` of its `size` bytes.
+
+    `last_read` is the time of the last read from the cache, or of the image's last pull by containerd. `key` is the
+    cache's key, by which the list of transfers shows the content.
+    """
 
     kind: Literal["manifest", "blob", "file"]
     source: str
     size: int
     count: int
     last_read: float | None = None
+    key: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -155,19 +159,19 @@ class Items:
         self._manifests = {digest: known for digest, known in self._manifests.items() if digest in held}
         return held
 
-    async def for_client(self, limit: int, *, has_key: bool = False) -> NodeItems:
+    async def for_client(self, limit: int, wanted: ItemFilter, *, has_key: bool = False) -> NodeItems:
         """Return the list for a client of this node.
 
         If the client has authenticated with the node's key (`has_key`), the list names all images in containerd, even
         private ones, and has the whole paths of URLs.
         """
-        return await self._list(self._known_labels(has_key=has_key), limit)
+        return await self._list(self._known_labels(has_key=has_key), limit, wanted)
 
-    async def for_other_node(self, request: ItemsRequest) -> NodeItems:
+    async def for_other_node(self, request: ItemQuery) -> NodeItems:
         """Return the list that another node has requested, with only the names that both nodes allow clients to see."""
         has_key = request.has_key and self.trusts_nodes
         labels = self._known_labels(has_key=True) if has_key else self._labels_for(request.consent)
-        return await self._list(labels, min(request.limit, NODE_ITEMS_MAX), only_images=request.only_images)
+        return await self._list(labels, min(request.limit, NODE_ITEMS_MAX), request.wanted)
 
     def shown_names(self, names: set[str], consent: str | None = None) -> set[str]:
         """Return the subset of the image names in `names` that clients may see.
@@ -237,14 +241,14 @@ class Items:
     def _is_private(self, label: Label) -> bool:
         return label.scope is not None and self._facts.of(Name(label.scope)).is_private
 
-    async def _list(self, labels: Sequence[Label], limit: int, *, only_images: bool = False) -> NodeItems:
+    async def _list(self, labels: Sequence[Label], limit: int, wanted: ItemFilter) -> NodeItems:
         async with self._listing:  # One list at a time, so that many lists do not starve other requests.
             held = await self._described()
             manifests = await self._read_manifests(content for content, one in held.items() if one.kind == "manifest")
             unpacked = dict.fromkeys(self._prepared(), "prepared") | dict.fromkeys(
                 self.containerd_names(), "containerd"
             )
-            return await asyncio.to_thread(_listed, held, labels, manifests, unpacked, limit, only_images=only_images)
+            return await asyncio.to_thread(_listed, held, labels, manifests, unpacked, limit, wanted)
 
     async def _described(self) -> dict[str, _LocalContent]:
         """Return the content of which this node has bytes, by content ID. The cached responses of hubs are left out."""
@@ -258,7 +262,11 @@ class Items:
             count = entry.held_bytes
             is_best = content not in held or count >= held[content].count
             if is_best and (count or not meta.size) and meta.media_type not in (RESPONSE_TYPE, LISTING_TYPE):
-                held[content] = _LocalContent(meta.kind, meta.source, meta.size, count, entry.last_read_wall)
+                read = entry.last_read_wall
+                held[content] = _LocalContent(meta.kind, meta.source, meta.size, count, read, meta.key.text)
+        for digest, pulled_at in self._store.pulled_at().items():
+            if (root := held.get(str(digest))) is not None:
+                held[str(digest)] = replace(root, last_read=max(pulled_at, root.last_read or 0.0))
         return held
 
     async def _read_manifests(self, digests: Iterable[str]) -> dict[str, _ManifestSizes]:
@@ -304,25 +312,35 @@ def _listed(
     manifests: Mapping[str, _ManifestSizes],
     unpacked: Mapping[str, str],
     limit: int,
-    *,
-    only_images: bool,
+    wanted: ItemFilter,
 ) -> NodeItems:
     """Return a node's list. `unpacked` has the state of each image that is in containerd or prepared, by digest."""
     groups = list(_groups(labels, manifests))
     grouped = {part for group in groups for part in group.parts}
     single = [content for content in held if content not in grouped]
-    if only_images:
-        groups = [group for group in groups if group.kind == "image"]
-        single = []
-    for content in heapq.nlargest(limit, single, key=lambda content: held[content].last_read or 0.0):
-        kind: Kind = "file" if held[content].kind == "file" else "blob"
-        groups.append(_Group(kind, None, content, {content: held[content].size}))
+    if wanted:
+        groups = [group for group in groups if _is_wanted(group, held, wanted)]
+        single = [content for content in single if _is_wanted(_alone(content, held[content]), held, wanted)]
+    newest = heapq.nlargest(limit, single, key=lambda content: held[content].last_read or 0.0)
+    groups += (_alone(content, held[content]) for content in newest)
     found = [(group, parts) for group in groups if (parts := [held[one] for one in group.parts if one in held])]
     found.sort(key=lambda pair: -_last_read(pair[1]))
     ends = {one[-PART_DIGITS:]: None for group, _ in found[:limit] for one in group.parts if one != group.id}
     items = [_item(group, parts, unpacked.get(group.id)) for group, parts in found[:limit]]
     total = len(found) + max(0, len(single) - limit)
     return NodeItems(items=items, total=total, parts=list(ends)[: limit * PARTS_PER_ITEM])
+
+
+def _alone(content: str, held: _LocalContent) -> _Group:
+    """Return the group for a file without a name, or for a blob of no known image."""
+    return _Group("file" if held.kind == "file" else "blob", None, content, {content: held.size})
+
+
+def _is_wanted(group: _Group, held: Mapping[str, _LocalContent], wanted: ItemFilter) -> bool:
+    local = [held[one] for one in group.parts if one in held]
+    parts = [*group.parts, *(one.key for one in local)]
+    source = local[0].source if local else ""
+    return wanted.selects(kind=group.kind, name=group.name, id_=group.id, source=source, parts=parts)
 
 
 def _groups(labels: Sequence[Label], manifests: Mapping[str, _ManifestSizes]) -> Iterator[_Group]:
@@ -403,6 +421,20 @@ def _state_of(item: Item) -> str:
     return next((state for state in _STATES if item.states and getattr(item.states, state)), "unknown")
 
 
+class _Collected(NamedTuple):
+    """What nodes have sent for one list: each node's items, all `NodeItems.parts`, and why items are missing."""
+
+    by_node: dict[str, list[Item]]
+    parts: set[str]
+    missing: dict[str, Reason]
+
+    def add(self, node: str, sent: NodeItems) -> None:
+        self.by_node.setdefault(node, []).extend(sent.items)
+        self.parts.update(sent.parts)
+        if sent.total > len(sent.items):
+            self.missing[node] = "truncated"
+
+
 class ItemLists:
     """Lists the content of this node or of the whole cluster.
 
@@ -413,50 +445,57 @@ class ItemLists:
         self._me = me
         self._own = own
         self._others = others
-        self._asking: SingleFlight[tuple[bool, bool], tuple[ItemList, _ByNode]] = SingleFlight()
+        self._asking: SingleFlight[tuple[ItemFilter, bool], _Collected] = SingleFlight()
 
     async def for_client(
-        self, limit: int, expected: Sequence[str] | None, image: str | None = None, *, has_key: bool = False
+        self, limit: int, expected: Sequence[str] | None, wanted: ItemFilter | None = None, *, has_key: bool = False
     ) -> ItemList:
-        """Return the list for a client of this node. With `image`, list only that image, and the nodes that have it.
+        """Return the list for a client of this node. With `wanted`, it has only those items, and their holders.
 
         If `expected` is None, the list covers only this node. Otherwise it covers the cluster, and concurrent calls
         share the requests to the other nodes. `expected` has the names of the nodes that should be running. Each of
         these nodes that sends no list is reported as missing.
         """
+        selection = wanted or EVERYTHING
         if expected is None:
-            own = await self._own.for_client(limit if image is None else CLUSTER_ITEMS_MAX, has_key=has_key)
+            own = await self._own.for_client(limit, selection, has_key=has_key)
             listed = ItemList(items=own.items, total=own.total, nodes=1, missing=[])
-            by_node: _ByNode = {self._me: own.items}
+            by_node = {self._me: own.items}
         else:
-            listed, by_node = await self._ask_once(expected, has_key=has_key, only_images=False)
-            if image is not None and any(one.reason == "truncated" for one in listed.missing):
-                listed, by_node = await self._ask_once(expected, has_key=has_key, only_images=True)
-        if image is None:
-            return listed.model_copy(update={"items": listed.items[:limit]})
-        items = [one for one in listed.items if one.kind == "image" and is_image(image, one.name, one.id)]
-        holders = _holders(items[:limit], by_node)
-        return listed.model_copy(update={"items": items[:limit], "total": len(items), "holders": holders})
+            collect = partial(self._collect, selection, has_key=has_key)
+            by_node, parts, missing = await self._asking.ask((selection, has_key), collect)
+            items = await asyncio.to_thread(_merged, by_node.values(), parts, selection)
+            missing = unanswered(expected, by_node) | missing
+            listed = ItemList(items=items[:limit], total=len(items), nodes=len(by_node), missing=missing_nodes(missing))
+        return listed if wanted is None else listed.model_copy(update={"holders": _holders(listed.items, by_node)})
 
-    async def _ask_once(self, expected: Sequence[str], *, has_key: bool, only_images: bool) -> tuple[ItemList, _ByNode]:
-        ask = partial(self._ask_all, expected, has_key=has_key, only_images=only_images)
-        return await self._asking.ask((has_key, only_images), ask)
+    async def _collect(self, wanted: ItemFilter, *, has_key: bool) -> _Collected:
+        """Ask all nodes for the wanted items. Each node applies the filter before its limit.
 
-    async def _ask_all(self, expected: Sequence[str], *, has_key: bool, only_images: bool) -> tuple[ItemList, _ByNode]:
-        names = self._others.live()
-        request = ItemsRequest(self._own.consent, max(1, CLUSTER_ITEMS_MAX // (len(names) + 1)), has_key, only_images)
-        own = await self._own.for_client(CLUSTER_ITEMS_MAX, has_key=has_key)
-        by_node = {self._me: own.items}
-        parts = set(own.parts)
-        responses, _ = await self._others.ask_all(names, ITEMS, request, CLUSTER_SECONDS)
-        missing = unanswered([*expected, *names], responses)
-        for name, response in responses.items():
-            by_node[name] = response.items[: request.limit]
-            parts.update(response.parts[: request.limit * PARTS_PER_ITEM])
-            if response.total > len(by_node[name]):
-                missing[name] = "truncated"
-        items = await asyncio.to_thread(_merged, by_node.values(), parts)
-        return ItemList(items=items, total=len(items), nodes=len(by_node), missing=missing_nodes(missing)), by_node
+        A node may have an item without knowing its name. So the nodes that have not listed all the items that were
+        found are asked again, by the items' IDs.
+        """
+        names = [self._me, *self._others.live()]
+        query = ItemQuery(self._own.consent, max(1, CLUSTER_ITEMS_MAX // len(names)), has_key, wanted)
+        collected = _Collected({}, set(), {})
+        await self._ask(names, query, collected)
+        if wanted:
+            items = await asyncio.to_thread(_merged, collected.by_node.values(), collected.parts, wanted)
+            ids = tuple({one.id: None for one in items})[:IDS_MAX]
+            lacking = [name for name, held in collected.by_node.items() if set(ids) - {one.id for one in held}]
+            await self._ask(lacking, replace(query, wanted=ItemFilter(ids=ids)), collected)
+        return collected
+
+    async def _ask(self, names: Sequence[str], query: ItemQuery, collected: _Collected) -> None:
+        """Add the responses of these nodes, which may include this node, to `collected`."""
+        if self._me in names:
+            collected.add(self._me, await self._own.for_client(CLUSTER_ITEMS_MAX, query.wanted, has_key=query.has_key))
+        others = [name for name in names if name != self._me]
+        responses, _ = await self._others.ask_all(others, ITEMS, query, CLUSTER_SECONDS)
+        for name, sent in responses.items():
+            parts = sent.parts[: query.limit * PARTS_PER_ITEM]
+            collected.add(name, NodeItems(sent.items[: query.limit], sent.total, parts))
+        collected.missing.update(unanswered(others, responses))
 
 
 def unanswered(expected: Iterable[str], responses: Container[str]) -> dict[str, Reason]:
@@ -476,21 +515,35 @@ def missing_nodes(reasons: Mapping[str, Reason]) -> list[MissingNodes]:
     ]
 
 
-def _holders(items: Iterable[Item], by_node: _ByNode) -> list[Holders]:
+def _holders(items: Iterable[Item], by_node: Mapping[str, Sequence[Item]]) -> list[Holders]:
+    rows = {item.id: item for item in items}
     holders = {
-        item.id: Holders(id=item.id, complete=[], partial=[], states=NodesByState(**{state: [] for state in _STATES}))
-        for item in items
+        id_: Holders(id=id_, complete=[], partial=[], states=NodesByState(**{state: [] for state in _STATES}))
+        for id_ in rows
     }
     for node, held in sorted(by_node.items()):
-        for item in {item.id: item for item in held if item.id in holders}.values():
+        for item in {item.id: item for item in held if item.id in rows}.values():
+            row = rows[item.id]
             found = holders[item.id]
-            (found.complete if item.held_bytes == item.size_bytes else found.partial).append(node)
-            getattr(found.states, _state_of(item)).append(node)
+            is_complete = _is_complete(item, row)
+            (found.complete if is_complete else found.partial).append(node)
+            cache_state = "cached" if is_complete else "partly_cached"
+            getattr(found.states, _state_of(item) if row.kind == "image" else cache_state).append(node)
     return list(holders.values())
 
 
-def _merged(lists: Iterable[Sequence[Item]], parts: Container[str]) -> list[Item]:
-    """Merge the content lists of several nodes into one, with the most recently read item first.
+def _is_complete(item: Item, largest: Item) -> bool:
+    """Return whether the node that has listed `item` has all of it. `largest` is the row with the largest size.
+
+    A node's size of a model includes only the files requested there, so the largest size counts. An image may have
+    another size on each platform, and still be complete.
+    """
+    size_min = (largest.size_bytes or 0) if largest.kind == "model" else 0
+    return size_min <= item.held_bytes == item.size_bytes
+
+
+def _merged(lists: Iterable[Sequence[Item]], parts: Container[str], wanted: ItemFilter) -> list[Item]:
+    """Merge the content lists of several nodes into one list of the wanted rows, with the most recently read first.
 
     Content gets one row for each of its names. Each row counts all nodes that have the content, including nodes that do
     not know the name.
@@ -519,16 +572,20 @@ def _merged(lists: Iterable[Sequence[Item]], parts: Container[str]) -> list[Item
         rows = [{"name": name, "kind": kind} for name, kind in (known or names[identity]).items()]
         total = _total(same)
         merged += [total.model_copy(update=row) for row in rows or [{}]]
+    if wanted:
+        merged = [
+            one
+            for one in merged
+            if wanted.selects(kind=one.kind, name=one.name, id_=one.id, source=one.source, parts=None)
+        ]
     return sorted(merged, key=lambda item: -item.last_read_at.timestamp() if item.last_read_at else 0.0)
 
 
 def _total(copies: Sequence[Item]) -> Item:
     """Merge the nodes' rows for one item: take the most complete row, count the nodes, and use the latest read time."""
     best = max(copies, key=lambda item: item.held_bytes)
-    # A node's size of a model includes only the files requested there, so the largest size counts. An image may have
-    # another size on each platform, and still be complete.
-    size_min = max(item.size_bytes or 0 for item in copies) if best.kind == "model" else 0
-    complete = [item for item in copies if size_min <= item.held_bytes == item.size_bytes]
+    largest = max(copies, key=lambda item: item.size_bytes or 0)
+    complete = [item for item in copies if _is_complete(item, largest)]
     last_read_at = max((item.last_read_at for item in copies if item.last_read_at), default=None)
     is_image_somewhere = any(item.kind == "image" for item in copies)
     states = _state_counts([_state_of(item) for item in copies]) if is_image_somewhere else None

@@ -234,7 +234,7 @@ class StateCounts(BaseModel):
 
 
 class Holders(BaseModel):
-    """The nodes that have an image. `complete` and `partial` say how much of it they can serve to peers."""
+    """The nodes that have an item. `complete` and `partial` say how much of it they can serve to peers. A file, model or blob is only ever `cached` or `partly_cached`."""
 
     model_config = ConfigDict(frozen=True)
     id: Annotated[str, Field(description="The item's `id`.")]
@@ -272,7 +272,9 @@ class Item(BaseModel):
     complete_nodes: Annotated[int, Field(description="Number of nodes that have all of it.", ge=0)]
     last_read_at: Annotated[
         AwareDatetime | None,
-        Field(description="Last read of any part, in UTC; null if there was none since the start."),
+        Field(
+            description="Last read of any part from the cache since the start, or last pull by containerd, in UTC; otherwise null."
+        ),
     ]
     states: Annotated[
         StateCounts | None, Field(description="For an image, how many nodes have it in each state; otherwise null.")
@@ -659,7 +661,8 @@ class ItemList(BaseModel):
         list[MissingNodes], Field(description="Members whose content is not in the list, or only in part.")
     ]
     holders: Annotated[
-        list[Holders] | None, Field(description="With `image`, the nodes that have each of the items; otherwise null.")
+        list[Holders] | None,
+        Field(description="With `image` or `search`, the nodes that have each of the items; otherwise null."),
     ] = None
 
 
@@ -985,7 +988,7 @@ class PullList(BaseModel):
     rollout: Annotated[
         Rollout | None,
         Field(
-            description="With `image`, the summary of its newest version, whatever the `limit`; null without `image`, or without pulls."
+            description="With `image`, the summary of the version that was rolled out last, whatever the `limit`; null without `image`, or without pulls."
         ),
     ] = None
 

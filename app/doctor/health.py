@@ -32,8 +32,9 @@ from app.doctor.report import report_of, unmirrored_text
 from app.errors import PeerdError, Unobtainable, UpstreamUnresolved
 from app.observability.metrics import Metrics, value_of
 from app.peer_rpc.calls import HEALTH
-from app.peer_rpc.documents import Document, NodeHealth
+from app.peer_rpc.documents import Document
 from app.peer_rpc.nodes import OtherNodes
+from app.peer_rpc.reports import FAILED_MAX, NodeReport
 from app.pull_tracker.record import Pull
 from app.settings import Settings
 from peerd_gossip import Gossip
@@ -221,8 +222,10 @@ class Health:
         responses, errors = await self._others.ask_all(names, HEALTH, Document(), CLUSTER_SECONDS)
         by_node = {name: [Finding.of_api(one) for one in response.findings] for name, response in responses.items()}
         by_node[self._settings.node_name] = self._findings()
-        lost = self._cluster.failed() if self._cluster else []
-        unknown = dict.fromkeys(lost, "it has left the cluster without a shutdown")
+        # This node's own view counts first. But it knows nothing of a member that failed before this node started.
+        lost = {name for response in responses.values() for name in response.failed}
+        lost -= {member.name for member, _ in self.members()}
+        unknown = dict.fromkeys([*lost, *self._failed()], "it has failed, without a shutdown")
         unknown |= dict.fromkeys(names.keys() - responses.keys(), "it did not respond in time")
         unknown |= {name: why_unreachable(error) for name, error in errors.items()}
         return report_of(by_node, unknown, self._settings, self._release)
@@ -230,9 +233,13 @@ class Health:
     def _findings(self) -> list[Finding]:
         return [worded(one, self._release) for findings in self.by_kind().values() for one in findings]
 
-    def _for_other_node(self, _request: Document) -> NodeHealth:
+    def _failed(self) -> list[str]:
+        return self._cluster.failed() if self._cluster else []
+
+    def _for_other_node(self, _request: Document) -> NodeReport:
         findings = tuple(one.to_api([]) for one in self._findings())
-        return NodeHealth(findings, self._cluster.unreachable if self._cluster else {})
+        unreachable = self._cluster.unreachable if self._cluster else {}
+        return NodeReport(findings, unreachable, tuple(self._failed()[:FAILED_MAX]))
 
     def _forecast(self) -> list[Finding]:
         """Return findings about registries whose future pulls will bypass this node.

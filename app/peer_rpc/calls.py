@@ -17,7 +17,7 @@ from starlette.routing import Route
 
 from app.content.json_text import json_fields, validated
 from app.errors import TooManyJobs
-from app.peer_rpc import documents
+from app.peer_rpc import documents, reports
 from app.peer_rpc.documents import Document
 from app.swarm import protocol
 from app.swarm.client import PeerClient
@@ -28,13 +28,17 @@ from peerd_gossip import Member
 
 LARGE_SIZE_MAX = 1 << 20
 
+LIST_SECONDS = 20.0
+"""How long a node may take to send a list. It builds the list on request, perhaps with a small share of a core."""
+
 
 @dataclass(frozen=True, slots=True)
 class Call[Asked: Document, Answered: Document]:
     """One kind of call, which a node can both send and serve.
 
     For a GET, `path` is a template into which the request's fields are inserted, such as `/orders/bring/{id}`.
-    `is_instruction` marks a call, such as a purge, that gets a higher size limit and a longer timeout.
+    `is_instruction` marks a call, such as a purge, that gets a higher size limit and a longer timeout. `seconds` is the
+    timeout of a POST that needs longer than usual.
     """
 
     method: Literal["GET", "POST"]
@@ -43,17 +47,18 @@ class Call[Asked: Document, Answered: Document]:
     response: type[Answered]
     is_instruction: bool = False
     size_max: int = protocol.DOCUMENT_SIZE_MAX
+    seconds: float = 0.0
 
     async def send(self, client: PeerClient, member: Member, request: Asked, seconds: float = 0.0) -> Answered:
         """Send `request` to `member`, and return its response. Raises SourceError if the call fails.
 
-        `seconds` is the timeout of a POST, and 0 selects the default. It is ignored for a GET and for a call with
-        `is_instruction`.
+        `seconds` is the timeout of a POST, and 0 selects the call's own timeout. It is ignored for a GET and for a call
+        with `is_instruction`.
         """
         if self.method == "GET":
             fields = {name: quote(value, safe=":@") for name, value in json_fields(request).items()}
             return await client.call(member, self.path.format_map(fields), self.response.from_json)
-        seconds = INSTRUCTION_SECONDS if self.is_instruction else seconds
+        seconds = INSTRUCTION_SECONDS if self.is_instruction else seconds or self.seconds
         return await client.call(member, self.path, self.response.from_json, request.to_json(), seconds)
 
     def served_by(self, handler: Callable[[Asked], Awaitable[Answered | None] | Answered | None]) -> Route:
@@ -82,12 +87,12 @@ PURGE = Call("POST", "/orders/purge", documents.PurgeInstruction, documents.Purg
 PULL = Call("POST", "/orders/bring", documents.PullInstruction, documents.PullProgress, is_instruction=True)
 PROGRESS = Call("GET", "/orders/bring/{id}", documents.JobId, documents.PullProgress)
 LOAD = Call("GET", "/load", Document, documents.Load)
-HEALTH = Call("POST", "/health", Document, documents.NodeHealth)
-ITEMS = Call("POST", "/items", documents.ItemsRequest, documents.NodeItems)
-PULLS = Call("POST", "/pulls", documents.PullsRequest, documents.NodePulls)
-IMAGE_BLOBS = Call("POST", "/image-blobs", documents.ImageDigest, documents.BlobIds)
-DOWNLOADS = Call("POST", "/downloads", documents.BlobIds, documents.BlobDownloads)
-GOALS = Call("POST", "/goals", documents.GoalQuestion, documents.GoalReports)
+HEALTH = Call("POST", "/health", Document, reports.NodeReport)
+ITEMS = Call("POST", "/items", reports.ItemQuery, documents.NodeItems, seconds=LIST_SECONDS)
+PULLS = Call("POST", "/pulls", documents.PullsRequest, documents.NodePulls, seconds=LIST_SECONDS)
+IMAGE_BLOBS = Call("POST", "/image-blobs", documents.ImageDigest, documents.BlobIds, seconds=LIST_SECONDS)
+DOWNLOADS = Call("POST", "/downloads", documents.BlobIds, documents.BlobDownloads, seconds=LIST_SECONDS)
+GOALS = Call("POST", "/goals", documents.GoalQuestion, documents.GoalReports, seconds=LIST_SECONDS)
 FACTS = Call("POST", "/facts", documents.FactsMessage, documents.FactsMessage, size_max=LARGE_SIZE_MAX)
 TAG = Call("POST", "/tag", documents.TagAnswer, documents.TagAnswer)
 PAGE = Call("POST", "/page", documents.KeptScope, documents.PageFound)

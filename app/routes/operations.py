@@ -27,6 +27,7 @@ from app.errors import TooManyJobs
 from app.observability.metrics import value_of
 from app.observability.upstream_copies import images_in
 from app.peer_rpc.documents import Load
+from app.peer_rpc.reports import ItemFilter
 from app.routes.error_responses import problem
 from app.routes.node import NodeServices, node_of
 from peerd_gossip import MemberState
@@ -209,13 +210,20 @@ async def get_findings(request: Request) -> models.Report:
 
 
 async def list_items(
-    request: Request, *, all_nodes: bool, image: str | None, x_peerd_key_proof: str | None, limit: int
+    request: Request,
+    *,
+    all_nodes: bool,
+    image: str | None,
+    search: str | None,
+    x_peerd_key_proof: str | None,
+    limit: int,
 ) -> models.ItemList:
     """Return the images, files and models on this node, or on all nodes."""
     node = node_of(request)
     has_key = await _has_key(node, x_peerd_key_proof)
     expected = _other_members(node) if all_nodes else None
-    return await node.operations.item_lists.for_client(limit, expected, image, has_key=has_key)
+    wanted = None if image is None and search is None else ItemFilter(image, search)
+    return await node.operations.item_lists.for_client(limit, expected, wanted, has_key=has_key)
 
 
 async def list_pulls(

@@ -2,22 +2,25 @@
 
 import asyncio
 from pathlib import Path
-from typing import cast
+from typing import Any, cast
+from unittest.mock import MagicMock
 
 import pytest
 
-from app.admin.content_lists import CLUSTER_ITEMS_MAX, ItemLists, Items, _state_counts
+from app.admin.content_lists import CLUSTER_ITEMS_MAX, CLUSTER_SECONDS, NODE_ITEMS_MAX, ItemLists, Items, _state_counts
 from app.api.models import Item
 from app.cache.layout import Layout, read_whole, write_whole
 from app.cli.texts import name_text
+from app.containerd.store.inventory import SharedBlob
+from app.content.digest import Digest
 from app.errors import SourceUnavailable
 from app.observability.content_labels import NAME_LENGTH_MAX, SAVE_SECONDS, SAVES_PER_SWEEP, Labels
 from app.observability.formats import Label
-from app.peer_rpc.documents import (
-    ItemsRequest,
-    NodeItems,
-)
-from app.peer_rpc.nodes import NODES_AT_ONCE
+from app.peer_rpc import calls
+from app.peer_rpc.documents import Document, NodeItems
+from app.peer_rpc.nodes import NODES_AT_ONCE, OtherNodes
+from app.peer_rpc.reports import ItemFilter, ItemQuery
+from app.swarm.client.peer_client import CALL_SECONDS
 from tests.admin.other_nodes import FakeOtherNodes
 from tests.support.virtual_time import in_virtual_time
 
@@ -108,8 +111,8 @@ def item(name: str | None, held: int = 10) -> Item:
 class Own:
     consent = "auto"
 
-    async def for_client(self, _limit: int, **_: bool) -> NodeItems:
-        return listed(item("r/a:1"), item("r/a:latest"))
+    async def for_client(self, _limit: int, _wanted: ItemFilter, **_: bool) -> NodeItems:
+        return listed(item("r.test/a:1"), item("r.test/a:latest"))
 
 
 class Thousand(FakeOtherNodes):
@@ -122,7 +125,7 @@ class Thousand(FakeOtherNodes):
         names = ["silent", "full", "by-digest", "home", *(f"refusing-{number}" for number in range(21))]
         return dict.fromkeys((*names, *(f"partial-{number}" for number in range(974))), "")
 
-    async def items(self, name: str, request: ItemsRequest) -> NodeItems:
+    async def items(self, name: str, request: ItemQuery) -> NodeItems:
         self.requested += request.limit
         self.running += 1
         self.running_max = max(self.running_max, self.running)
@@ -130,7 +133,7 @@ class Thousand(FakeOtherNodes):
         self.running -= 1
         if name.startswith("refusing"):
             raise SourceUnavailable("refused")
-        answers = {"full": listed(item("r/a:1"), total=5000), "by-digest": listed(item("r/a@d"))}
+        answers = {"full": listed(item("r.test/a:1"), total=5000), "by-digest": listed(item("r.test/a@d"))}
         answers["home"] = listed(item(None).model_copy(update={"kind": "blob", "id": "layer"}))
         return answers.get(name, listed(item(None, 5)))
 
@@ -146,8 +149,8 @@ async def test_thousand_nodes(monkeypatch: pytest.MonkeyPatch) -> None:
     found, same = await asyncio.gather(*(cluster.for_client(10, ["failed"]) for _ in range(2)))
     assert found == same
     assert [(one.name, one.nodes, one.complete_nodes, one.held_bytes) for one in found.items] == [
-        ("r/a:1", 977, 3, 10),
-        ("r/a:latest", 977, 3, 10),
+        ("r.test/a:1", 977, 3, 10),
+        ("r.test/a:latest", 977, 3, 10),
     ]
     assert [(one.reason, one.count, len(one.names)) for one in found.missing] == [
         ("no_answer", 23, 10),
@@ -162,31 +165,85 @@ async def test_node_with_only_some_files_of_a_model_is_not_complete() -> None:
         return listed(item("hf://o/m@c").model_copy(update={"kind": "model", "size_bytes": size, "held_bytes": size}))
 
     class WithWeights(Own):
-        async def for_client(self, _limit: int, **_: bool) -> NodeItems:
+        async def for_client(self, _limit: int, _wanted: ItemFilter, **_: bool) -> NodeItems:
             return model(1000)
 
     class WithConfiguration(FakeOtherNodes):
         def live(self) -> dict[str, str]:
             return {"other": ""}
 
-        async def items(self, _name: str, _request: ItemsRequest) -> NodeItems:
+        async def items(self, _name: str, _request: ItemQuery) -> NodeItems:
             return model(10)
 
-    found = await ItemLists("me", cast("Items", WithWeights()), WithConfiguration()).for_client(10, [])
+    found = await ItemLists("me", cast("Items", WithWeights()), WithConfiguration()).for_client(10, [], ItemFilter())
     assert [(one.size_bytes, one.nodes, one.complete_nodes) for one in found.items] == [(1000, 2, 1)]
+    assert [(one.states.cached, one.states.partly_cached) for one in found.holders or ()] == [(["me"], ["other"])]
 
 
-async def test_node_with_many_files_still_says_that_it_has_an_image() -> None:
-    in_containerd = item("r.test/a:1", held=5).model_copy(update={"states": _state_counts(["containerd"])})
+async def test_node_that_does_not_know_the_name_is_asked_by_the_id() -> None:
+    in_containerd = item(None, held=5).model_copy(update={"states": _state_counts(["containerd"])})
 
     class Others(FakeOtherNodes):
         def live(self) -> dict[str, str]:
             return {"busy": ""}
 
-        async def items(self, _name: str, request: ItemsRequest) -> NodeItems:
-            return listed(in_containerd) if request.only_images else listed(total=5000)
+        async def items(self, _name: str, request: ItemQuery) -> NodeItems:
+            return listed(in_containerd) if request.wanted.ids == ("d",) else listed()
 
-    found = await ItemLists("me", cast("Items", Own()), Others()).for_client(10, [], "r.test/a")
+    found = await ItemLists("me", cast("Items", Own()), Others()).for_client(10, [], ItemFilter("r.test/a:1"))
+    assert [(one.name, one.nodes) for one in found.items] == [("r.test/a:1", 2)]
     (holders,) = found.holders or ()
     assert (holders.states.containerd, holders.states.unknown, found.missing) == (["busy"], ["me"], [])
     assert (holders.complete, holders.partial) == (["me"], ["busy"])
+
+
+LAYER = "sha256:0123456789abcdef"
+
+
+@pytest.mark.parametrize(
+    ("text", "is_found"),
+    [
+        pytest.param("TEST/AP", True, id="a part of the name, in any case"),
+        pytest.param("sha256:fedc", True, id="the beginning of the ID"),
+        pytest.param("blob sha256:0123456789ab…", True, id="a layer, as the page shows it"),
+        pytest.param("0123456789ab", True, id="twelve digits of a layer"),
+        pytest.param("sha256:0123456789a", False, id="fewer digits do not reveal a layer"),
+        pytest.param("123456789abc", False, id="nor do digits from its middle"),
+    ],
+)
+def test_search_text(text: str, *, is_found: bool) -> None:
+    wanted = ItemFilter(text=text)
+    assert wanted.selects(kind="image", name="r.test/app:1", id_="sha256:fedcba", source="r", parts=[LAYER]) is is_found
+
+
+@pytest.mark.parametrize("call", [calls.ITEMS, calls.PULLS, calls.IMAGE_BLOBS, calls.DOWNLOADS, calls.GOALS])
+async def test_busy_node_has_as_long_as_the_whole_list(call: calls.Call[Any, Any]) -> None:
+    async def respond_late(_member: object, _path: str, _read: object, _body: bytes, seconds: float) -> str:
+        async with asyncio.timeout(seconds or CALL_SECONDS):
+            await asyncio.sleep(CLUSTER_SECONDS - 1)
+        return "list"
+
+    others = OtherNodes(MagicMock(), MagicMock(call=respond_late))
+    assert await others.ask_all(["busy"], call, Document(), CLUSTER_SECONDS) == ({"busy": "list"}, {})
+
+
+async def test_nodes_filter_their_lists_before_they_cut_them(tmp_path: Path) -> None:
+    blobs = [SharedBlob(Digest.of(b"%d" % number), 1, "layer") for number in range(NODE_ITEMS_MAX + 1)]
+
+    def node(*held: SharedBlob) -> Items:
+        store = MagicMock(blobs=lambda: held, images=dict, pulled_at=dict)
+        return Items(MagicMock(), store, Labels(Layout(tmp_path), "auto"), MagicMock(), threads=MagicMock())
+
+    class Others(FakeOtherNodes):
+        def live(self) -> dict[str, str]:
+            return {"full": ""}
+
+        async def items(self, _name: str, request: ItemQuery) -> NodeItems:
+            return await node(*blobs).for_other_node(request)
+
+    lists = ItemLists("me", node(), Others())
+    whole = await lists.for_client(CLUSTER_ITEMS_MAX, [])
+    assert [one.reason for one in whole.missing] == ["truncated"]
+    (cut,) = {str(one.digest) for one in blobs} - {one.id for one in whole.items}
+    found = await lists.for_client(1, [], ItemFilter(text=cut))
+    assert ([one.id for one in found.items], found.missing) == ([cut], [])

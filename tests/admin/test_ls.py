@@ -17,7 +17,7 @@ from tests.admin.images import MIB, NAME, GatedRegistry, image, layer
 from tests.support.blob_store import BlobStore
 from tests.support.forked import forked_peerd
 from tests.support.nodes import Node, running_alone, running_nodes
-from tests.support.origin import file
+from tests.support.origin import Origin, file
 
 pytestmark = pytest.mark.system
 
@@ -176,6 +176,42 @@ def test_cluster(world: World, tmp_path: Path) -> None:
             nodes[2].program.send(signal.SIGCONT)
         assert result.returncode == 1
         assert "reg.test/open/app:v1" in result.stdout
+
+
+def test_search_finds_names_and_layers_but_no_hidden_path(origin: Origin, tmp_path: Path) -> None:
+    registry = GatedRegistry()
+    built = registry.publish("oldest", layer("oldest", 1))
+    registry.publish("newer")
+    with (
+        serving(registry),
+        running_nodes(tmp_path, 2, "--registry", f"{NAME}=http://127.0.0.1:{registry.port}") as (asking, full),
+    ):
+        get(full, f"/v2/oldest/manifests/1?ns={NAME}")
+        get(full, f"/v2/oldest/manifests/{built.manifest.digest}?ns={NAME}")
+        get(full, f"/v2/newer/manifests/1?ns={NAME}")
+        get(full, "/blobs/" + origin.at("/folder-with-token/a.bin", file(b"x", ETag='"1"')))
+
+        def found(node: Node, query: str) -> list[str]:
+            return [one["name"] for one in json.loads(node.ask(f"/api/v1/items?limit=1&{query}").body)["items"]]
+
+        for query in (f"image={NAME}/oldest", "search=OLDEST", f"search={str(built.blobs[1].digest)[:19]}"):
+            assert found(full, query) == found(asking, f"{query}&all_nodes=true") == [f"{NAME}/oldest:1"]
+        assert found(full, "search=with-token") == found(asking, "search=with-token&all_nodes=true") == []
+
+
+def test_node_that_starts_after_a_failure_reports_it_too(tmp_path: Path) -> None:
+    with running_nodes(tmp_path, 3) as (witness, late, dead):
+        late.program.end()
+        dead.program.end(signal.SIGKILL)
+        witness.program.wait_until(lambda: witness.members()[dead.name]["state"] == "failed", "seeing the failure")
+        late.program.start_again()
+        expected = [{"why": "it has failed, without a shutdown", "nodes": [dead.name]}]
+        for node in (witness, late):
+            node.program.wait_until(
+                partial(node.ask, "/api/v1/findings"),
+                "reporting the failed node",
+                holds=lambda reply: json.loads(reply.body)["unknown"] == expected,
+            )
 
 
 def test_unusual_content_is_listed_clearly(world: World, tmp_path: Path) -> None:

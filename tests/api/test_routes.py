@@ -72,7 +72,7 @@ READS = [
     (
         "/api/v1/items",
         "operations.list_items",
-        {"all_nodes": False, "image": None, "x_peerd_key_proof": None, "limit": 1000},
+        {"all_nodes": False, "image": None, "search": None, "x_peerd_key_proof": None, "limit": 1000},
     ),
     (
         "/api/v1/pulls?image=app",

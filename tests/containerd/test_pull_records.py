@@ -7,6 +7,7 @@ import signal
 import subprocess
 import time
 from collections.abc import Callable, Iterator
+from datetime import datetime
 from pathlib import Path
 from typing import Any
 
@@ -187,6 +188,23 @@ def with_key(machine: Machine, owner: Machine, *words: str) -> str:
     key = owner.cache_dir.parents[1] / "certs" / f"{owner.node.name}.key"
     command = machine.host.command("env", f"PEERD_TLS_KEY={key}", forked_peerd(), *words)
     return subprocess.run(command, capture_output=True, text=True, timeout=120, check=True).stdout
+
+
+def test_pull_that_reads_nothing_from_the_cache_is_the_last_read(fleet: Fleet) -> None:
+    machine = fleet.machines[1]
+    name = fleet.registry.publish(image_of([BASE], label="again"), "again")
+
+    def last_read() -> float:
+        found = json.loads(machine.node.ask(f"/api/v1/items?image={name}").body)["items"]
+        return max(
+            (datetime.fromisoformat(one["last_read_at"] or "1970-01-01").timestamp() for one in found), default=0
+        )
+
+    pull_image(machine.containerd.socket, name)
+    with machine.node.program.stopped():
+        pulled_at = time.time()
+        pull_image(machine.containerd.socket, name)
+    machine.node.program.wait_until(lambda: last_read() >= pulled_at, "listing the time of the pull")
 
 
 def test_pull_before_the_first_peerd_is_a_finding_and_no_bypass(fleet: Fleet) -> None:

@@ -17,7 +17,7 @@ from app.doctor.finding import warning
 from app.doctor.health import Health
 from app.errors import SourceUnavailable, Unobtainable, UpstreamUnresolved, UpstreamUntrusted
 from app.observability.metrics import FINDING_KINDS, Metrics
-from app.peer_rpc.documents import NodeHealth
+from app.peer_rpc.reports import NodeReport
 from app.pull_tracker.record import Bytes, Pull
 from app.settings import load_settings
 from app.swarm.client.peer_client import NotConnected
@@ -26,15 +26,19 @@ from peerd_gossip import Member, MemberState
 
 
 class Others:
-    """The node `a` does not respond in time, `c` has a finding, `d` responds with an error, and `e` is unreachable."""
+    """The node `a` does not respond in time, `c` has a finding, `d` responds with an error, and `e` is unreachable.
+
+    `c` has seen three members fail. This node has never met one of them, and sees another alive.
+    """
 
     def live(self) -> dict[str, str]:
         return dict.fromkeys("acde", "")
 
     async def ask_all(self, names: Iterable[str], *_: object) -> tuple[dict[str, Any], dict[str, Any]]:
-        sent = NodeHealth((warning("r.test", "bypassed", "repair it").to_api([]),), {"b": "certificate"})
+        finding = warning("r.test", "bypassed", "repair it").to_api([])
+        sent = NodeReport((finding,), {"b": "certificate"}, ("b", "earlier", "f"))
         errors = {"d": SourceUnavailable(), "e": NotConnected()}
-        answers = {"c": NodeHealth.from_json(sent.to_json())} if "c" in names else {}
+        answers = {"c": NodeReport.from_json(sent.to_json())} if "c" in names else {}
         return answers, {name: error for name, error in errors.items() if name in names}
 
 
@@ -93,11 +97,11 @@ async def test_nodes_without_a_report_are_unknown(node: Health) -> None:
     report = await node.of_cluster()
     assert [(one.subject, one.nodes) for one in report.findings] == [("r.test", ["c"])]
     assert report.nodes == 2
-    assert {one.nodes[0]: one.why for one in report.unknown} == {
+    assert {" ".join(one.nodes): one.why for one in report.unknown} == {
         "a": "it did not respond in time",
         "d": "its peer port is open, but requests stall",
         "e": "connections to its peer port fail",
-        "f": "it has left the cluster without a shutdown",
+        "earlier f": "it has failed, without a shutdown",
     }
 
 

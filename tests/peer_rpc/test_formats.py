@@ -23,7 +23,7 @@ from app.content.reference import FileSelection
 from app.content.requester import Requester
 from app.observability.formats import BlobDownload, Totals
 from app.observability.upstream_copies import Received
-from app.peer_rpc import calls, documents
+from app.peer_rpc import calls, documents, reports
 from app.peer_rpc.access_facts import FactsClient, access_routes
 from app.peer_rpc.documents import Document, PartQuestion
 from app.peer_rpc.request_collapsing import CollapsingRoutes, PeerCollapser
@@ -151,7 +151,7 @@ DOCUMENTS: list[tuple[Document, dict[str, Any]]] = [
         },
     ),
     (
-        documents.NodeHealth((FINDING,), {"node-2": "silence"}),
+        reports.NodeReport((FINDING,), {"node-2": "silence"}, ("node-3",)),
         {
             "findings": [
                 {
@@ -166,6 +166,7 @@ DOCUMENTS: list[tuple[Document, dict[str, Any]]] = [
                 }
             ],
             "unreachable": {"node-2": "silence"},
+            "failed": ["node-3"],
         },
     ),
     (documents.ImageDigest(Digest.parse(f"sha256:{'a' * 64}")), {"digest": f"sha256:{'a' * 64}"}),
@@ -176,8 +177,8 @@ DOCUMENTS: list[tuple[Document, dict[str, Any]]] = [
     ),
     (documents.JobId("1"), {"id": "1"}),
     (
-        documents.ItemsRequest("auto", 5, has_key=True),
-        {"consent": "auto", "limit": 5, "has_key": True, "only_images": False},
+        reports.ItemQuery("auto", 5, has_key=True, wanted=reports.ItemFilter("app", "text", ("id",))),
+        {"consent": "auto", "limit": 5, "has_key": True, "wanted": {"image": "app", "text": "text", "ids": ["id"]}},
     ),
     (
         documents.PullsRequest("auto", 5, "app", has_key=True),
@@ -291,8 +292,8 @@ def test_methods_and_paths() -> None:
         "PULL": "POST /orders/bring PullInstruction PullProgress",
         "PROGRESS": "GET /orders/bring/{id} JobId PullProgress",
         "LOAD": "GET /load Document Load",
-        "HEALTH": "POST /health Document NodeHealth",
-        "ITEMS": "POST /items ItemsRequest NodeItems",
+        "HEALTH": "POST /health Document NodeReport",
+        "ITEMS": "POST /items ItemQuery NodeItems",
         "PULLS": "POST /pulls PullsRequest NodePulls",
         "IMAGE_BLOBS": "POST /image-blobs ImageDigest BlobIds",
         "DOWNLOADS": "POST /downloads BlobIds BlobDownloads",

@@ -82,13 +82,14 @@ async def list_items(
     request: Request,
     all_nodes: bool = False,
     image: Annotated[str | None, Query(min_length=1, max_length=1000)] = None,
+    search: Annotated[str | None, Query(max_length=1000)] = None,
     x_peerd_key_proof: Annotated[str | None, Header()] = None,
     limit: Annotated[int, Query(ge=1, le=10000)] = 1000,
 ) -> ItemList | Response:
     """List images, files and models by name."""
     require_exact_path(request)
     return await operations.list_items(
-        request, all_nodes=all_nodes, image=image, x_peerd_key_proof=x_peerd_key_proof, limit=limit
+        request, all_nodes=all_nodes, image=image, search=search, x_peerd_key_proof=x_peerd_key_proof, limit=limit
     )
 
 
@@ -100,7 +101,7 @@ async def list_pulls(
     x_peerd_key_proof: Annotated[str | None, Header()] = None,
     limit: Annotated[int, Query(ge=1, le=10000)] = 100,
 ) -> PullList | Response:
-    """List containerd's pulls."""
+    """List image pulls."""
     require_exact_path(request)
     return await operations.list_pulls(
         request, all_nodes=all_nodes, image=image, x_peerd_key_proof=x_peerd_key_proof, limit=limit

@@ -213,6 +213,10 @@ class ContainerdStore:
         """Return whether `images` is complete: containerd has listed them, or this node has no containerd."""
         return self._is_listed or not exists(self._socket)
 
+    def pulled_at(self) -> Mapping[Digest, float]:
+        """Return when containerd last pulled or imported each shared image, in seconds since the epoch."""
+        return self._shared.pulled_at
+
     def blobs(self) -> Iterable[SharedBlob]:
         """Return all shared blobs."""
         return self._shared.blobs.values()

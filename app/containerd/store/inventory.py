@@ -191,6 +191,7 @@ class Inventory:
         updated_at: when containerd stored each tag, in seconds since the epoch.
         images: the shared images of each repository. The key is `Name.of_scope("registry/repository")`.
         not_pulled: the `tags` whose image containerd has not pulled from the tag's repository.
+        pulled_at: when containerd last stored any name of each image, as it does in each pull, by the image's digest.
     """
 
     blobs: Mapping[Digest, SharedBlob] = field(default_factory=dict)
@@ -198,6 +199,7 @@ class Inventory:
     updated_at: Mapping[str, float] = field(default_factory=dict)
     images: Mapping[Name, Sequence[SharedImage]] = field(default_factory=dict)
     not_pulled: frozenset[str] = frozenset()
+    pulled_at: Mapping[Digest, float] = field(default_factory=dict, compare=False)
 
     def names(self) -> set[Name]:
         """Return the names to advertise for the repositories and tags of the shared images on this node.
@@ -281,6 +283,7 @@ async def take_inventory(
     updated_at: dict[str, float] = {}
     not_pulled: set[str] = set()
     repositories: dict[Name, dict[Digest, SharedImage]] = {}
+    pulled_at: dict[Digest, float] = {}
     imported = _imported_blobs(images, held)
     ambiguous = _hosts_with_several_ports(images)
     for image in images:
@@ -302,6 +305,7 @@ async def take_inventory(
                 pending.extend(child for child in listed[descriptor.digest] if child.digest in blob.protects)
         if (root := image.target.digest) not in found:
             continue
+        pulled_at[root] = max(image.updated_at, pulled_at.get(root, 0.0))
         if name.reference is not None:
             tags[name.reference] = root
             updated_at[name.reference] = image.updated_at
@@ -328,7 +332,7 @@ async def take_inventory(
                 from_repository=stored_since.intersection(one for one in sources if sources[one] == {source}),
             )
     by_scope = {scope: list(one.values()) for scope, one in repositories.items()}
-    return Inventory(blobs, tags, updated_at, by_scope, frozenset(not_pulled))
+    return Inventory(blobs, tags, updated_at, by_scope, frozenset(not_pulled), pulled_at)
 
 
 def _is_imported(image: ImageRecord, held: Mapping[Digest, StoredBlob]) -> bool:
