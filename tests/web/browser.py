@@ -7,7 +7,7 @@ import select
 import signal
 import subprocess
 from collections import defaultdict
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import closing, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
@@ -57,6 +57,8 @@ class Screen:
 
 
 WIDE = Screen("wide", 1280, 900)
+PHONE = Screen("phone", 390, 844)
+_LAYOUT_FAULTS = Path(__file__).with_name("layout.js").read_text()
 
 
 class _Pipe:
@@ -159,7 +161,7 @@ class Browser:
 
     def press(self, key: str) -> None:
         """Press and release a key."""
-        codes = {"Tab": 9, "Enter": 13, " ": 32, "ArrowRight": 39}
+        codes = {"Tab": 9, "Enter": 13, " ": 32}
         text = {"Enter": "\r", " ": " "}.get(key, "")
         fields = {"key": key, "windowsVirtualKeyCode": codes[key], "text": text}
         self._call("Input.dispatchKeyEvent", type="keyDown" if text else "rawKeyDown", **fields)
@@ -200,6 +202,15 @@ class Browser:
         clip = {"x": 0, "y": 0, "width": screen.width, "height": screen.height, "scale": 1}
         data = self._call("Page.captureScreenshot", format="png", clip=clip)["data"]
         path.write_bytes(base64.b64decode(data))
+
+    def layout_faults(self, widths: Iterable[int]) -> dict[str, list[int]]:
+        """Each text that overlaps another or is cut off, with the screen widths at which it is."""
+        found = defaultdict(list)
+        for width in widths:
+            self.use_screen(Screen("any", width, WIDE.height))
+            for fault in self.run(f"({_LAYOUT_FAULTS})()"):
+                found[fault].append(width)
+        return dict(found)
 
     def errors(self) -> list[str]:
         """Errors since the start: in scripts, and of the browser, such as violations of the Content-Security-Policy."""

@@ -1,6 +1,7 @@
 """`/docs` in a real browser, with a real node behind it, whose upstreams have what the examples name."""
 
 import json
+import re
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import NamedTuple
@@ -16,7 +17,7 @@ from tests.support.origin import Origin, always, file
 from tests.support.waiting import wait_until
 from tests.upstream.certificates import Authority
 from tests.upstream.conversation import Asked, Wire, response
-from tests.web.browser import WIDE, Browser, Screen
+from tests.web.browser import PHONE, WIDE, Browser, Screen
 
 pytestmark = pytest.mark.system
 
@@ -120,10 +121,33 @@ def cached_keys(node: Node) -> set[str]:
 
 def test_page_begins_with_a_route_and_links_back(docs: Browser, node: Node) -> None:
     assert docs.run("location.pathname") == "/docs", "the slash at the end is redirected"
-    for screen in (Screen("phone", 390, 844), Screen("tablet", 820, 1100), WIDE):
+    for screen in (PHONE, Screen("tablet", 820, 1100), WIDE):
         docs.use_screen(screen)
         assert docs.run("document.querySelector('.opblock').getBoundingClientRect().bottom + scrollY") < screen.height
     assert docs.run("document.querySelector('nav a').href") == f"http://{node.netloc}/"
+
+
+def test_page_has_the_theme_of_the_status_page_and_fits_a_phone(docs: Browser, node: Node) -> None:
+    def is_dark() -> bool:
+        colour = docs.run("getComputedStyle(document.documentElement).backgroundColor")
+        return max(map(int, re.findall(r"\d+", colour)[:3])) < 64 and not colour.startswith("rgba")
+
+    assert not is_dark()
+    with docs.another_window() as status:
+        status.open(f"http://{node.netloc}/")
+        status.wait_for("#live", "live")
+        status.run("for (const _ of ['light', 'dark']) document.getElementById('theme').click()")
+        docs.open(f"http://{node.netloc}/docs?again")
+        wait_until(
+            lambda: docs.run("location.search") and docs.text(".opblock"), "showing a route", seconds=SECONDS_MAX
+        )
+        assert is_dark()
+        status.run("document.getElementById('theme').click()")
+    docs.wait_until(lambda: not is_dark(), "following the system again")
+    assert docs.layout_faults([320, PHONE.width, 800]) == {}
+    docs.run("document.querySelector('.information-container summary').click()")
+    execute(docs, "list_items")
+    assert docs.layout_faults([320, PHONE.width, 800]) == {}
 
 
 @pytest.mark.timeout(900)

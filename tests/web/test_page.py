@@ -1,9 +1,11 @@
 """The page in a real browser, with real nodes behind it."""
 
+import json
 import os
 import re
 import signal
 import struct
+import subprocess
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
@@ -13,6 +15,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from pydantic import BaseModel
 
 from app.api import models
 from tests.admin.images import MIB, NAME, GatedRegistry, layer, pull
@@ -23,13 +26,15 @@ from tests.containerd.unmirrored import unmirrored_image
 from tests.keep.lists import write_list
 from tests.support import made
 from tests.support.blob_store import BlobStore
+from tests.support.forked import EXECUTABLE
 from tests.support.hub import Hub
 from tests.support.nodes import PATIENT, Node, running_alone, running_nodes
 from tests.support.oci import build_image
 from tests.support.origin import Origin, file
+from tests.support.program import start_child
 from tests.support.registry import running_registry
 from tests.support.waiting import wait_until
-from tests.web.browser import WIDE, Browser, Screen
+from tests.web.browser import PHONE, WIDE, Browser, Screen
 from tests.web.conftest import open_unfolded, unfold
 
 pytestmark = pytest.mark.system
@@ -37,6 +42,7 @@ pytestmark = pytest.mark.system
 NOON = datetime(2026, 3, 1, 12, tzinfo=UTC)
 BUSY_IMAGES = {"tools/agent:1.8": 2 * MIB, "shop/search:v7": 4 * MIB, "shop/checkout:v2.14": 16 * MIB}
 LONG_NAME = "ip-10-100-200-123.ap-southeast-2.compute.internal"
+WIDTHS = [*range(320, 1401, 20), PHONE.width, 761, 1001]  # The style changes after 760 and 1,000.
 BUSY_MIB = sum(BUSY_IMAGES.values()) // MIB
 
 SCREENS = [
@@ -90,24 +96,36 @@ def wait_until_older(page: Browser, selector: str) -> None:
     page.wait_until(lambda: page.text(selector).endswith("ago") and page.text(selector) != before, "advancing the age")
 
 
-def test_saved_traffic_and_copies(page: Browser, nodes: list[Node], images: GatedRegistry) -> None:
+def mib(text: str) -> float:
+    """The size at the beginning of a text, in MiB; 0 if there is none."""
+    found = re.match(r"([\d.]+) (B|KiB|MiB)", text)
+    return float(found[1]) * {"B": 1, "KiB": 1024, "MiB": MIB}[found[2]] / MIB if found else 0.0
+
+
+def test_saved_traffic(page: Browser, nodes: list[Node], images: GatedRegistry) -> None:
     built = images.publish("saved", layer("saved", 4 * MIB))
     for node in nodes:
         pull(node, "saved", built)
     # Three clients and one upstream copy save two thirds. Earlier tests may reduce that, but never below one third.
     page.wait_until(
-        lambda: page.text("#saved").endswith("%") and int(float(page.text("#saved")[:-1])) > 33, "showing saved traffic"
+        lambda: re.fullmatch(r"[\d.]+ MiB \((3[4-9]|[4-6]\d)\s%\)", page.text("#saved")), "showing saved traffic"
     )
     for node in nodes:
         row = f"#members tr[data-key='member {node.name}']"
         page.wait_for(row, "of 256 MiB")
     zones = ["west-1 · 2 of 2 alive", "west-2 · 1 of 1 alive"]
     page.wait_until(lambda: texts(page, "#members tr.zone") == zones, "grouping the nodes by zone")
-    row = f"#images tr[data-key='{NAME}/saved']"
-    cells = [f"{NAME}/saved", "4.00 MiB", "4.00 MiB", "1.00"]
-    page.wait_until(lambda: texts(page, f"{row} > *")[:4] == cells, "counting one whole copy")
-    page.wait_for(row, "s ago")
-    page.wait_until(lambda: page.text("#images-count") == "by 3 nodes", "showing data of all members")
+
+    def table_adds_up_to_the_tile() -> bool:
+        tile, *cells = texts(page, "#saved-remark, #members td.number")
+        columns = [sum(map(mib, cells[place::2])) for place in (0, 1)]
+        return "–" not in cells and columns == pytest.approx([mib(part) for part in tile.split(", ")], abs=0.2)
+
+    with nodes[1].program.stopped():  # Its counters start again, but its totals do not.
+        page.wait_for("#tile-health", "node-2 stopped")
+    page.wait_for("#saved-scope", "on 3 nodes")
+    page.wait_until(table_adds_up_to_the_tile, "counting the same period in the tile and the table")
+    assert page.text("#saved-scope").partition(", ")[2] in page.text("#members-period")
     # The legend has a rate for each source, and the chart is not empty.
     assert page.run("document.querySelectorAll('#legend li').length") == 4
     painted = """(() => {
@@ -137,8 +155,8 @@ def test_cache_is_as_large_as_its_disk_allows(browser: Browser, lone: Node) -> N
 
 def test_node_that_has_not_joined_has_a_row(page: Browser) -> None:
     row = page.run(
-        """import('./page/members.js').then(({ members }) => {
-            members([], ['10.0.0.4']);
+        """Promise.all([import('./page/members.js'), import('./page/nodes.js')]).then(([{ members }, { nodesOf }]) => {
+            members(nodesOf({ members: [], not_joined: ['10.0.0.4'] }, { unknown: [] }).nodes);
             return document.getElementById('members').innerText;
         })"""
     )
@@ -172,7 +190,32 @@ def test_chart_begins_before_the_page_was_opened(browser: Browser, cluster: Clus
     browser.wait_until(lambda: browser.run(is_painted), "drawing the earlier download")
 
 
-def test_failed_member_returns(page: Browser, nodes: list[Node]) -> None:
+def test_stopped_member_is_named(page: Browser, nodes: list[Node]) -> None:
+    with nodes[2].program.stopped():
+        page.wait_until(lambda: page.text("#health-remark") == "2 nodes alive · node-3 stopped", "naming it")
+        assert page.text("#members [data-key='member node-3'] .state") == "stopped"
+    page.wait_for("#tile-health", "3 nodes alive")
+
+
+def test_member_that_failed_before_this_node_started(page: Browser) -> None:
+    unknown = [models.UnknownNodes(why="it has failed", nodes=["earlier"])]
+    respond_with(page, "findings", models.Report(nodes=3, findings=[], unknown=unknown, remedy=None))
+    page.wait_for("#health", "earlier failed")
+    assert page.text("#members [data-key='member earlier'] .state") == "failed"
+
+
+def respond_with(page: Browser, route: str, document: BaseModel) -> None:
+    """From now on, the page gets this document instead of the node's."""
+    page.run(
+        f"""(() => {{
+            const original = fetch;
+            fetch = async (path) => path.startsWith('api/v1/{route}') ? Response.json({document.model_dump_json()}) : original(path);
+            document.dispatchEvent(new Event('visibilitychange')); // This ends the pause between two polls.
+        }})()"""
+    )
+
+
+def test_killed_member_has_one_description_and_returns(page: Browser, nodes: list[Node]) -> None:
     row = "#members tr[data-key='member node-3']"
     assert page.text(f"{row} .state") == "alive"
     page.run(
@@ -182,9 +225,12 @@ def test_failed_member_returns(page: Browser, nodes: list[Node]) -> None:
     )
     nodes[2].program.end(signal.SIGKILL)
     page.wait_until(lambda: page.text(f"{row} .state") == "failed", "showing that it failed")
-    page.wait_for("#tile-health", "1 of 3 failed")
+    page.wait_until(lambda: page.text("#health") == "node-3 failed", "naming it")
     page.wait_for("#saved-scope", "on only 2 of 3 nodes")
-    page.wait_for("#contents-notes", "No response from node-3.")
+    for notes in ("#contents-notes", "#pulls-notes"):
+        page.wait_for(notes, "Not included: node-3.")
+    assert page.text("#health-remark") == "2 nodes alive"
+    assert not re.search(r"unknown|left|no response", " ".join(texts(page, ".tiles, summary, #findings, #members")))
     announcements = page.run("announcements")
     assert any("node-3 failed" in one for one in announcements), announcements
     nodes[2].program.start_again()
@@ -200,6 +246,29 @@ def test_dead_node_is_announced_and_all_figures_get_an_age(page: Browser, nodes:
         wait_until_unreachable(page)
         wait_until_older(page, "#unreachable time")
         wait_until_older(page, "#tile-health .age")
+    finally:
+        nodes[0].program.start_again()
+    wait_until_current(page)
+
+
+def test_transfer_on_a_dead_node_is_plainly_old(page: Browser, nodes: list[Node], images: GatedRegistry) -> None:
+    page.use_screen(PHONE)
+    blob = images.publish("cut", layer("cut")).blobs[1].digest
+    row = f'#transfers li:has(code[title^="{blob}"])'
+    with images.shut(), nodes[0].connect() as wire:
+        wire.begin(f"/v2/cut/blobs/{blob}?ns={NAME}")
+        page.wait_for(f"{row} .state", "running")
+        page.run(f"document.querySelector({row!r}).scrollIntoView()")
+        nodes[0].program.end(signal.SIGKILL)
+    try:
+        page.wait_for(f"{row} .state", "was running")
+        assert "/s" not in page.text(f"{row} .facts") + page.text("#legend")
+        assert "running" not in page.text("#transfers-count")
+        assert page.run("scrollY") > PHONE.height
+        on_top = page.run("document.elementFromPoint(100, 20).closest('#unreachable')?.innerText")
+        assert "All figures are old" in on_top
+        page.run("scrollTo(0, 0)")
+        assert page.layout_faults([320, PHONE.width, 800]) == {}
     finally:
         nodes[0].program.start_again()
     wait_until_current(page)
@@ -309,26 +378,71 @@ def test_filter_for_cached_content(page: Browser, nodes: list[Node], images: Gat
     pull(nodes[0], "listed", built)
     page.wait_for(f"#contents tr[data-key^='{NAME}/listed:1 ']", "3.00 MiB")
     page.fill("#contents-filter", "LISTED")
-    assert page.run("document.querySelectorAll('#contents tr').length") == 1
-    show_this_node(page)
-    page.wait_for("#contents", "100 %")
-    assert "1 of" in page.text("#contents-count")
+    page.wait_for("#contents-count", "1 match")
+    assert texts(page, "#contents code") == [f"{NAME}/listed:1"]
+    page.fill("#contents-filter", "no such name")
+    page.wait_for("#contents-empty", "No node lists this")
 
 
-def show_this_node(page: Browser) -> None:
-    page.run("document.querySelector('[name=contents-scope][value=node]').click()")
+def test_filter_for_a_digest_of_a_transfer(page: Browser, nodes: list[Node], images: GatedRegistry) -> None:
+    built = images.publish("layered", layer("layered", MIB))
+    pull(nodes[0], "layered", built)
+    row = f'#transfers li:has(code[title^="{built.blobs[1].digest}"])'
+    page.wait_for(row, "sha256:")
+    page.fill("#contents-filter", page.text(f"{row} .kind").split()[-1])
+    page.wait_for("#contents-count", "1 match")
+    assert texts(page, "#contents code") == [f"{NAME}/layered:1"]
+
+
+def test_nodes_that_have_a_file(page: Browser, nodes: list[Node], origin: Origin) -> None:
+    url = origin.at("/secret-folder/wanted.bin", file(bytes(MIB), ETag='"1"'))
+    for node in (nodes[2], nodes[0]):
+        assert node.ask(f"/blobs/{url}").status == 200
+    name = f"#transfers li:has(code[title='{nodes[0].transfers()[0]['key']}']) code"
+    page.wait_for(name, "127.0.0.1")
+    page.fill("#contents-filter", page.text(name))
+    page.wait_for("#contents-count", "1 match")
+    activate(page, "#contents button")
+    # node-2 has it too if it has downloaded it for the others.
+    page.wait_until(
+        lambda: re.fullmatch(r"In peerd's cache: node-1, (node-2, )?node-3", page.text(".holders").strip()),
+        "naming them",
+    )
+    page.fill("#contents-filter", "secret-folder")
+    page.wait_for("#contents-count", "0 matches")
+
+
+def test_focus_stays_on_a_row_that_moves(page: Browser, nodes: list[Node], images: GatedRegistry) -> None:
+    built = {name: images.publish(name, layer(name, 1024)) for name in ("moved/a", "moved/b")}
+    for name, image in built.items():
+        pull(nodes[0], name, image)
+    page.fill("#contents-filter", "moved/")
+    page.wait_until(lambda: texts(page, "#contents code") == [f"{NAME}/moved/b:1", f"{NAME}/moved/a:1"], "listing them")
+    page.focus("#contents tr:last-child button")
+    pull(nodes[0], "moved/a", built["moved/a"])
+    page.wait_for("#contents tr", "moved/a")
+    assert texts(page, "#contents tr:focus-within code") == [f"{NAME}/moved/a:1"]
+
+
+def test_focus_stays_on_a_rollout_that_grows_and_moves_down(page: Browser) -> None:
+    pulls = [record("a", 10, 1, peer=MIB), record("a", 20, 9, "r.test/slow:1", peer=MIB)]
+    show_pulls(page, *pulls)
+    page.wait_for("#pulls li:last-child", "r.test/app:1")
+    page.focus("#pulls li:last-child button")
+    newer = (record("a", 30, 1, f"r.test/newer:{number}", peer=MIB) for number in range(6))
+    show_pulls(page, record("earlier", 0, 1, peer=MIB), *pulls, *newer)
+    page.wait_for("#pulls", "newer")
+    assert texts(page, "#pulls :focus code") == ["r.test/app:1"]
 
 
 def test_filter_finds_an_item_beyond_the_first_thousand(browser: Browser, lone: Node, origin: Origin) -> None:
     with lone.connect() as wire:
-        for name in ("oldest", *range(1000)):
-            assert wire.ask(f"""/blobs/{origin.at(f"/{name}.bin", file(b"x", ETag='"1"'))}""").status == 200
-    assert b"oldest" not in lone.ask("/api/v1/items?limit=1000").body
+        for number in range(1001):
+            assert wire.ask(f"""/blobs/{origin.at(f"/{number}.bin", file(b"x", ETag='"1"'))}""").status == 200
+    oldest = json.loads(lone.ask("/api/v1/items?limit=10000").body)["items"][1000]["id"]
     open_unfolded(browser, lone)
-    browser.fill("#contents-filter", "oldest")
-    browser.wait_for("#contents", "/oldest.bin")
-    show_this_node(browser)
-    browser.wait_for("#contents", "/oldest.bin")
+    browser.fill("#contents-filter", oldest)
+    browser.wait_for(f"#contents tr:has([title='{oldest}'])", "1 of 1")
     browser.open("about:blank")
 
 
@@ -337,14 +451,17 @@ def test_nodes_that_have_an_image(page: Browser, nodes: list[Node], images: Gate
     pull(nodes[1], "where", built)
     pull(nodes[2], "where", built)
     assert nodes[0].ask(f"/v2/where/manifests/1?ns={NAME}").correct
-    page.fill("#contents-filter", "where")
-    page.wait_for("#contents button", "0 of 3 in containerd, 2 only cached, 1 only the manifest")
+    page.fill("#contents-filter", "/where")
+    page.wait_for("#contents-count", "1 match")
+    page.wait_for("#contents button", "2 of 3, and 1 in part")
     activate(page, "#contents button")
-    expected = ["2 only cached: node-2, node-3", "1 only the manifest: node-1"]
+    expected = ["In peerd's cache: node-2, node-3", "Only the manifest: node-1"]
     page.wait_until(lambda: texts(page, ".holders p") == expected, "naming them")
 
 
-def test_name_of_an_image_that_only_others_have_pulled(page: Browser, nodes: list[Node], images: GatedRegistry) -> None:
+def test_search_counts_a_node_that_does_not_know_the_name(
+    page: Browser, nodes: list[Node], images: GatedRegistry
+) -> None:
     built = images.publish("elsewhere", layer("elsewhere", MIB))
     pull(nodes[1], "elsewhere", built)
     page.fill("#contents-filter", "elsewhere")
@@ -353,8 +470,9 @@ def test_name_of_an_image_that_only_others_have_pulled(page: Browser, nodes: lis
     target = f"/v2/elsewhere/manifests/{built.index.digest}?ns={NAME}"
     assert nodes[0].ask(target, headers={"Authorization": "Bearer any"}).correct
     assert b"elsewhere" not in nodes[0].ask("/api/v1/items").body
-    show_this_node(page)
-    page.wait_for("#contents", f"{NAME}/elsewhere:1")
+    page.wait_for("#contents-count", "1 match")
+    activate(page, "#contents button")
+    page.wait_for(".holders", "node-1")
 
 
 def test_names_of_an_image_a_file_and_a_model(
@@ -372,12 +490,10 @@ def test_names_of_an_image_a_file_and_a_model(
         [url.removeprefix("http://"), "file", "2.00 KiB"],
         [f"{NAME}/team/named:1", "image", "3.00 MiB"],
     ]
-    show_this_node(page)
     page.wait_until(lambda: page.run(rows)[:3] == expected, "listing them, the latest first")
     transfers = "[...document.querySelectorAll('#transfers code')].map(one => one.textContent)"
     page.wait_until(lambda: page.run(transfers)[:3] == [row[0] for row in expected], "naming their transfers")
     page.wait_until(lambda: page.run(transfers).count(expected[2][0]) == 1, "listing the layer without the metadata")
-    page.wait_until(lambda: expected[1][0] in page.run(transfers.replace("#transfers", "#images")), "naming its copies")
     assert page.run("document.querySelectorAll('main img').length") == 0
 
 
@@ -396,9 +512,6 @@ def test_keyboard_control(page: Browser) -> None:
         page.press("Enter")
         themes.append((page.run(theme), page.run("getComputedStyle(document.documentElement).colorScheme")))
     assert themes == [("light", "light"), ("dark", "dark"), ("system", "light dark")]
-    page.run("document.querySelector('[name=scope]:checked').focus()")
-    page.press("ArrowRight")
-    assert page.run("document.querySelector('[name=scope]:checked').value") == "cluster"
 
 
 def test_theme_is_remembered(page: Browser, nodes: list[Node]) -> None:
@@ -477,23 +590,19 @@ def texts(page: Browser, selector: str) -> list[str]:
 
 
 def test_pulls_of_other_clients_are_explained(page: Browser, nodes: list[Node], images: GatedRegistry) -> None:
-    """As after `peerd demo`, which pulls without containerd."""
     pull(nodes[0], "shown", images.publish("shown", layer("shown", MIB)))
-    page.wait_for("#slowest-remark", "no pulls by containerd")
-    explanation = page.text("#pulls-empty")
-    assert "peerd demo" in explanation
-    for panel in ("#contents-panel", "#transfers-panel"):
-        assert page.text(f"{panel} h2") in explanation
-        page.wait_for(panel, f"{NAME}/shown:1")
+    page.wait_for("#slowest-remark", "no pulls yet")
+    assert page.text("#contents-panel h2") in page.text("#pulls-empty")
+    page.wait_for("#contents-panel", f"{NAME}/shown:1")
 
 
 def test_bytes_of_a_pull_by_touch_and_keyboard(page: Browser) -> None:
     show_pulls(page, record("a", 0, 10, upstream=MIB, present=2 * MIB), record("b", 1, 5, peer=3 * MIB))
     page.wait_for("#rollout", "for 2 nodes")
-    assert "MiB" not in page.text("#rollout")
+    assert "present" not in page.text("#rollout")
 
     def is_shown_by_touch() -> bool:
-        if not (is_shown := "2.00 MiB already present, 1.00 MiB from upstream" in page.text("#rollout")):
+        if not (is_shown := "2.00 MiB already present, 1.00 MiB from the registry" in page.text("#rollout")):
             page.tap("#rollout [data-key=a] summary")
         return is_shown
 
@@ -501,12 +610,12 @@ def test_bytes_of_a_pull_by_touch_and_keyboard(page: Browser) -> None:
     page.focus("#rollout [data-key=a] summary")
     page.press("Tab")
     page.press("Enter")
-    assert "3.00 MiB from peers" in page.text("#rollout [data-key=b]")
+    assert "3.00 MiB from peers" in page.text("#rollout [data-key=b] [open] .attempts")
 
     # Neither an update nor a slower pull takes it away.
     show_pulls(page, record("b", 1, 5, peer=3 * MIB), record("a", 20, 60, "r.test/slower:1", peer=MIB))
     page.wait_for("#slowest", "1 min")
-    assert "3.00 MiB from peers" in page.text("#rollout [data-key=b]")
+    assert "3.00 MiB from peers" in page.text("#rollout [data-key=b] [open] .attempts")
 
 
 def test_each_failed_pull_can_be_reached(page: Browser) -> None:
@@ -540,21 +649,97 @@ def activate(page: Browser, selector: str) -> None:
     page.press("Enter")
 
 
-def test_long_names_overflow_nothing(browser: Browser, lone: Node, origin: Origin) -> None:
+def crowded_items() -> models.ItemList:
+    """Images with short and long names, each in three or more states, a file and a blob."""
+    states = {state: [f"{LONG_NAME}-{state}"] * 11 for state in models.NodesByState.model_fields}
+    names = {"r.test/app:1": "image", f"r.test/{'i' * 200}:1": "image", "https://files.test/…": "file", None: "blob"}
+    common = {
+        "source": "registry.some-company.example",
+        "size_bytes": 1023 * MIB,
+        "held_bytes": 0,
+        "last_read_at": NOON,
+    }
+    counts = {"nodes": 66, "complete_nodes": 33, "states": dict.fromkeys(states, 11)}
+    items = [
+        {"kind": kind, "name": name, "id": made.digest_of(str(name).encode()), **common, **counts}
+        for name, kind in names.items()
+    ]
+    holders = [{"id": one["id"], "complete": [], "partial": [], "states": states} for one in items]
+    missing = [{"reason": "no_answer", "count": 9, "names": [LONG_NAME]}]
+    return models.ItemList.model_validate(
+        {"items": items, "total": 3000, "nodes": 300, "missing": missing, "holders": holders}
+    )
+
+
+def test_no_text_overlaps_or_is_cut_at_any_width(browser: Browser, origin: Origin, tmp_path: Path) -> None:
+    """All panels are open, and each has long names."""
     url = origin.at(f"/{'f' * 200}", file(bytes(MIB), ETag='"1"'))
-    assert lone.ask(f"/blobs/{url}").status == 200
-    open_unfolded(browser, lone)
-    wait = {"kind": "peer", "name": "p" * 63, "seconds": 1}
-    show_pulls(browser, record("n" * 63, 0, 9, f"r.test/{'i' * 200}:1", peer=MIB, waited_for=wait))
-    for selector, text in (("#members", LONG_NAME), ("#rollout", "nnn"), ("#contents", "fff"), ("#images", "fff")):
-        browser.wait_for(selector, text)
-    activate(browser, "#rollout-nodes summary")
-    # The chart adapts a moment later, and is cut off until then.
-    overflowing = """[...document.querySelectorAll('html, .top, .tile, .panel')]
-        .filter(one => one.scrollWidth > one.clientWidth).map(one => one.id || one.className || one.tagName)"""
-    for width in (320, 700, 761, 1001, WIDE.width):
-        browser.use_screen(Screen("any", width, WIDE.height))
-        assert browser.run(overflowing) == [], width
+    options = ("--node-name", LONG_NAME, "--zone", "z" * 63, "--cache-size", "900TiB")
+    with running_alone(tmp_path, *options, *write_list(tmp_path / "peerd.yaml", [url, url + "2"])) as node:
+        assert node.ask(f"/blobs/{url}").status == 200
+        browser.use_screen(WIDE)
+        open_unfolded(browser, node)
+        wait = {"kind": "peer", "name": "p" * 63, "seconds": 1}
+        show_pulls(
+            browser,
+            record("n" * 63, 0, 1700, f"r.test/{'i' * 200}:1", peer=MIB, upstream=MIB, cache=MIB, waited_for=wait),
+            record("short", 9, 9, f"r.test/{'i' * 200}:1", state="failed", error="the registry refused access"),
+            record("short", 9, 1, None, present=MIB),
+            silent=[LONG_NAME],
+        )
+        respond_with(browser, "items", crowded_items())
+        for selector in ("#findings", "#rollout .node", "#members b", "#goals", "#transfers", "#errors"):
+            browser.wait_until(partial(browser.text, selector), f"filling {selector}")
+        browser.wait_for("#contents", "r.test/app:1")
+        for control in ("#rollout-nodes summary", "#contents button"):
+            activate(browser, control)
+        assert not texts(browser, ".panel:is([hidden], :not([open]))")
+        assert browser.layout_faults(WIDTHS) == {}
+        browser.open("about:blank")
+
+
+def test_layout_faults_are_found(page: Browser) -> None:
+    page.wait_for("#members", "this node")
+    page.run(
+        """document.getElementById('node-name').style.cssText = 'display: inline-block; width: 1em; white-space: nowrap';
+        document.getElementById('health').style.cssText = 'width: 1em';
+        document.getElementById('saved-scope').style.cssText = 'height: 4px; overflow: hidden'"""
+    )
+    faults = "\n".join(page.layout_faults([WIDE.width]))
+    for fault in (r'"node-1" and "west-1.*" overlap', r'"\w+" is split', r'"on .*" is cut'):
+        assert re.search(fault, faults)
+
+
+@pytest.fixture
+def demo(browser: Browser, tmp_path: Path) -> Iterator[Browser]:
+    """The page that a newcomer opens after `peerd demo --keep`."""
+    log = tmp_path / "demo.log"
+    command = [EXECUTABLE, "demo", "--nodes", "3", "--keep", "--image-size", "8MiB"]
+    with log.open("wb") as output:
+        process = start_child(["env", f"TMPDIR={tmp_path}", *command], stdout=output, stderr=subprocess.STDOUT)
+    try:
+        wait_until(lambda: "Stop:" in log.read_text(), "running the demo", seconds=180, explain=log.read_text)
+        browser.use_screen(WIDE)
+        browser.open(re.findall(r"node-1: web page and API at (\S+),", log.read_text())[0])
+        yield browser
+        browser.open("about:blank")
+    finally:
+        process.terminate()
+        process.wait()
+
+
+def test_demo_shows_each_pull_with_its_sources(demo: Browser) -> None:
+    images = ["demo.example/shop/app:v2", "demo.example/shop/app:v1"]
+    demo.wait_until(lambda: texts(demo, "#pulls code") == images, "listing both images")
+    activate(demo, "#pulls li:last-child button")
+    assert texts(demo, "#rollout .node") == ["node-1", "node-2", "node-3"]
+    assert set(texts(demo, "#rollout .cause")) == {""}, "all are complete"
+    for sources in texts(demo, "#rollout .sources"):
+        assert sum(map(mib, sources.split(", "))) == pytest.approx(8, abs=0.1)
+    assert {"peers", "registry"} <= set(texts(demo, "#rollout-legend li"))
+    unfold(demo)
+    demo.wait_until(lambda: texts(demo, "#contents button") == ["3 of 3", "3 of 3"], "listing both images")
+    assert demo.layout_faults([320, PHONE.width, 800, WIDE.width]) == {}
 
 
 def test_rollout_is_drawn_to_scale(page: Browser) -> None:
@@ -572,11 +757,11 @@ def test_rollout_is_drawn_to_scale(page: Browser) -> None:
     )
     page.wait_for("#rollout", "20 s for 3 nodes")
     assert texts(page, "#rollout-nodes summary") == [
-        "a 10 s waited for the registry",
-        "b 10 s waited for ip-10-0-0-1 · 1 other pull failed",
+        "a 10 s 1.00 MiB from the registry waited for the registry",
+        "b 10 s 3.00 MiB from peers, 1.00 MiB from the registry waited for ip-10-0-0-1 · 1 other pull failed",
         "c 1.0 s failed: <b>no</b>",
-        "d unknown no response",
     ]
+    assert page.text("#pulls-notes") == "Not included: d."
     assert texts(page, "#rollout-axis li") == ["0", "5 s", "10 s", "15 s", "20 s"]
     colours = """[...document.querySelectorAll('#rollout .bar i')].filter(one => one.offsetWidth > 0).map(one => {
         const [part, lane] = [one, one.closest('.lane')].map(each => each.getBoundingClientRect());
@@ -601,7 +786,7 @@ def test_large_rollout_shows_its_slowest_nodes(page: Browser) -> None:
     show_pulls(page, record("first", 0, 500), *(record(f"n{number}", number, 1) for number in range(1, 300)))
     page.wait_for("#rollout", "for 300 nodes, the 20 slowest shown")
     rows = texts(page, "#rollout-nodes summary")
-    assert (len(rows), rows[0]) == (20, "first 8 min 20 s cause unknown")
+    assert (len(rows), rows[0]) == (20, "first 8 min 20 s")
     activate(page, "#rollout-more")
     assert len(texts(page, "#rollout-nodes summary")) == 300
 
@@ -617,7 +802,7 @@ def test_pulls_that_download_nothing_hide_no_slow_pull(page: Browser) -> None:
         *(record("slow", 200, 1, f"r.test/job:{number}", present=MIB) for number in range(5)),
     )
     page.wait_for("#pulls li", "1.0 s to 40 s")
-    assert texts(page, "#rollout-nodes summary")[0] == "slow 40 s waited for the registry"
+    assert texts(page, "#rollout-nodes summary")[0] == "slow 40 s 1.00 MiB from the registry waited for the registry"
 
 
 def test_pod_in_back_off_hides_no_slow_pull(page: Browser) -> None:
@@ -681,14 +866,18 @@ def test_rollout_of_containerds(busy: Browser) -> None:
     assert texts(busy, "#pulls code") == [f"registry.example/{name}" for name in reversed(BUSY_IMAGES)]
     busy.run("document.querySelector('#pulls button').click()")
     assert sorted(texts(busy, "#rollout .node")) == ["node-1", "node-2", "node-3"]
-    assert {"peers", "upstream"} <= set(texts(busy, "#rollout-legend li"))
+    assert {"peers", "registry"} <= set(texts(busy, "#rollout-legend li"))
     assert re.search(
-        r"MiB from (peers|upstream|local cache)", busy.run("document.querySelector('.attempts').textContent")
+        r"MiB from (peers|the registry|local cache)", busy.run("document.querySelector('.attempts').textContent")
     )
 
 
-def test_stored_bytes_include_containerd(busy: Browser) -> None:
-    busy.wait_for("#stored", f"{BUSY_MIB}.0 MiB in containerd")
+def test_images_in_containerd(busy: Browser) -> None:
+    unfold(busy)
+    busy.wait_until(lambda: texts(busy, "#contents button") == ["3 of 3"] * len(BUSY_IMAGES), "listing them")
+    activate(busy, "#contents button")
+    busy.wait_for(".holders", "In containerd: node-1, node-2, node-3")
+    busy.run("document.activeElement.blur()")
 
 
 def save_picture(page: Browser, folder: Path, screen: Screen) -> Path:

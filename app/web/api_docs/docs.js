@@ -73,7 +73,24 @@ const quickReferences = ({ fn: { resolveSubtree } }) => ({
   fn: { resolveSubtree: (description, ...rest) => resolveSubtree({ ...description, openapi: "3.0.3" }, ...rest) },
 });
 
-document.documentElement.classList.toggle("dark-mode", matchMedia("(prefers-color-scheme: dark)").matches);
+const systemIsDark = matchMedia("(prefers-color-scheme: dark)");
+
+// What the reader has chosen on the status page, if the browser does not block its storage.
+function chosenTheme() {
+  try {
+    return localStorage.getItem("peerd-theme");
+  } catch {
+    return null;
+  }
+}
+
+function followTheme() {
+  const theme = chosenTheme();
+  document.documentElement.classList.toggle("dark-mode", theme === "dark" || (theme !== "light" && systemIsDark.matches));
+}
+followTheme();
+systemIsDark.addEventListener("change", followTheme);
+addEventListener("storage", followTheme);
 
 SwaggerUIBundle({
   url: "openapi.json",

@@ -3,9 +3,10 @@
 /* global uPlot */
 import { byId, make, setText } from "./dom.js";
 import { rate } from "./format.js";
+import { isUnreachable } from "./freshness.js";
 import { SOURCES } from "./sources.js";
 
-const HEIGHT = 220;
+const HEIGHT = 180;
 const WINDOW_SECONDS = 600;
 const WINDOW_SECONDS_MIN = 60;
 
@@ -18,14 +19,14 @@ function span(times) {
   return [Math.max(now - WINDOW_SECONDS, Math.min(first, now - WINDOW_SECONDS_MIN)), now];
 }
 
-export function chart(histories) {
-  const panel = byId("chart-panel");
+// `history` returns the current `History`.
+export function chart(history) {
+  const panel = byId("transfers-panel");
   const place = byId("chart");
   const legend = byId("legend");
   legend.replaceChildren(
     ...SOURCES.map(([source, words]) => make("li", {}, make("i", { dataset: { source } }), `${words} `, make("b"))),
   );
-  let scope = "node";
   let plot = null;
 
   const stepped = uPlot.paths.stepped({ align: -1 });
@@ -45,7 +46,7 @@ export function chart(histories) {
       padding: [8, 24, 0, 0],
       cursor: { y: false, points: { show: false }, drag: { x: false, y: false } },
       scales: {
-        x: { range: () => span(histories[scope].times) },
+        x: { range: () => span(history().times) },
         y: { range: (_, __, top) => [0, Math.max(1024, top * 1.1)] },
       },
       axes: [
@@ -61,15 +62,15 @@ export function chart(histories) {
   }
 
   function data() {
-    const { times, rates } = histories[scope];
+    const { times, rates } = history();
     const stacked = [];
     rates.forEach((series, place) => stacked.push(place === 0 ? [...series] : series.map((value, at) => value + stacked[place - 1][at])));
     return [times, ...stacked.reverse()];
   }
 
   function draw() {
-    const now = histories[scope].latest;
-    [...legend.children].forEach((item, place) => setText(item.lastElementChild, rate(now[place])));
+    const now = history().latest;
+    [...legend.children].forEach((item, place) => setText(item.lastElementChild, isUnreachable() ? "–" : rate(now[place])));
     if (document.hidden || !panel.open) return;
     if (plot === null) plot = new uPlot(options(), data(), place);
     else plot.setData(data());
@@ -82,12 +83,6 @@ export function chart(histories) {
   }
 
   new ResizeObserver(() => panel.open && plot?.setSize({ width: width(), height: HEIGHT })).observe(place);
-  for (const choice of document.getElementsByName("scope")) {
-    choice.addEventListener("change", () => {
-      scope = choice.value;
-      draw();
-    });
-  }
   matchMedia("(prefers-color-scheme: dark)").addEventListener("change", recolour);
   document.addEventListener("visibilitychange", draw);
   panel.addEventListener("toggle", recolour); // The window may have another width than when it was folded.

@@ -1,142 +1,94 @@
-// Images, files and models in the cluster or on this node, as `peerd ls` lists them. Polled only while the panel is open.
+// The cluster's images, files and models, as `peerd ls --cluster` lists them. Polled only while the panel is open.
 
 import { setTextAndAge } from "./clock.js";
 import { byId, make, renew, setText } from "./dom.js";
-import { bytes, names, plural, share, shortName } from "./format.js";
+import { bytes, missingText, plural, shortName } from "./format.js";
 import { ask, poll } from "./poll.js";
 
-const ASKED_MAX = 10_000; // The most that the API allows, so that the filter finds old items too.
 const SHOWN_MAX = 50;
 const PAUSE_MS = 3000;
-// The node builds these lists on request, so the pause grows with their cost.
+const TYPING_MS = 250;
+// The nodes build their lists on request, so the pause grows with their cost.
 const PAUSE_MS_PER_ITEM = 3;
 const PAUSE_MS_PER_NODE = 200;
-const STATES = {
-  containerd: "in containerd",
-  prepared: "prepared",
-  cached: "only cached",
-  partly_cached: "partly cached",
-  manifest_only: "only the manifest",
-  unknown: "unknown",
-};
-const MISSING = { no_answer: "No response from", truncated: "Only the most recently read items of" };
+const COMPLETE = { containerd: "In containerd", prepared: "Unpacked in advance", cached: "In peerd's cache" };
+const INCOMPLETE = { partly_cached: "Partly in peerd's cache", manifest_only: "Only the manifest", unknown: "Unknown how much" };
 
-const lists = { cluster: null, node: null };
-let chosen = null; // The image whose nodes are shown: `key` of its row, its `id`, and `holders` once they are known.
-let askCluster;
+let list = null;
+let chosen = null; // The key of the row whose nodes are shown.
 
-const keyOf = (item) => `${item.name} ${item.id}`;
-const pauseAfter = ({ items, nodes }) => Math.max(PAUSE_MS, items.length * PAUSE_MS_PER_ITEM, nodes * PAUSE_MS_PER_NODE);
+const keyOf = ({ name, id }) => `${name} ${id}`;
+const wanted = () => byId("contents-filter").value.trim();
 
 export function contents() {
   const panel = byId("contents-panel");
-  askCluster = poll("cluster-items", clusterRound, () => panel.open);
-  const askNode = poll("node-items", nodeRound, () => panel.open);
-  panel.addEventListener("toggle", askCluster);
-  panel.addEventListener("toggle", askNode);
-  panel.addEventListener("input", show);
-}
-
-async function nodeRound() {
-  lists.node = await ask(`api/v1/items?limit=${ASKED_MAX}`);
-  show();
-  return pauseAfter(lists.node);
-}
-
-// Both requests are sent together, so that the node asks the other nodes once for them.
-async function clusterRound() {
-  const image = chosen;
-  const [list, ofImage] = await Promise.all([
-    ask(`api/v1/items?all_nodes=true&limit=${ASKED_MAX}`),
-    image && ask(`api/v1/items?all_nodes=true&image=${encodeURIComponent(image.id)}`),
-  ]);
-  lists.cluster = list;
-  if (image !== null) image.holders = ofImage.holders[0] ?? { states: {} };
-  show();
-  return pauseAfter(list);
-}
-
-// A node that has fetched something only for its peers does not know its name, but they do.
-function named(items) {
-  const known = new Map(lists.cluster?.items.map((one) => [one.id, one]));
-  return items.map((one) => {
-    const { name, kind } = one.name === null ? (known.get(one.id) ?? one) : one;
-    return { ...one, name, kind };
+  const hurry = poll("items", round, () => panel.open);
+  let typing;
+  panel.addEventListener("toggle", hurry);
+  panel.addEventListener("input", () => {
+    setText(byId("contents-count"), "searching");
+    clearTimeout(typing);
+    typing = setTimeout(hurry, TYPING_MS);
   });
 }
 
+// The nodes do the search, because only they know all their items, and the layers of each image.
+async function round() {
+  const search = wanted();
+  const found = await ask(`api/v1/items?all_nodes=true&limit=${SHOWN_MAX}&search=${encodeURIComponent(search)}`);
+  if (search === wanted()) {
+    list = found;
+    const count = search === "" ? plural(list.total, "item") : plural(list.total, "match", "matches");
+    setText(byId("contents-count"), list.items.length < list.total ? `${count}, the ${list.items.length} last read shown` : count);
+    setText(byId("contents-empty"), search === "" ? "Nothing yet. Everything that clients pull is cached and shared with peers." : "No node lists this name or digest. Private names are hidden.");
+    show();
+  }
+  return Math.max(PAUSE_MS, found.total * PAUSE_MS_PER_ITEM, found.nodes * PAUSE_MS_PER_NODE);
+}
+
 function show() {
-  const isCluster = document.querySelector("[name=contents-scope]:checked").value === "cluster";
-  const list = isCluster ? lists.cluster : lists.node;
-  const items = named(list?.items ?? []);
-  const wanted = byId("contents-filter").value.trim().toLowerCase();
-  const fitting = items.filter((one) => `${one.name ?? ""} ${one.id} ${one.source} ${one.kind}`.toLowerCase().includes(wanted));
-  const shown = fitting.slice(0, SHOWN_MAX);
-  setText(byId("contents-count"), list === null ? "loading" : countText(list, wanted ? fitting.length : null, shown.length));
-  setText(byId("contents-notes"), list === null ? "" : notes(list).join(" "));
-  byId("contents-empty").hidden = list?.total !== 0;
-  byId("contents-table").hidden = shown.length === 0;
-  byId("contents-where").textContent = isCluster ? "Nodes" : "Complete";
-  const rows = shown.flatMap((item) => (isCluster && keyOf(item) === chosen?.key ? [{ item }, { holders: chosen.holders }] : [{ item }]));
+  setText(byId("contents-notes"), missingText(list.missing));
+  byId("contents-empty").hidden = list.items.length > 0;
+  byId("contents-table").hidden = list.items.length === 0;
+  const states = new Map(list.holders.map((one) => [one.id, one.states]));
+  const rows = list.items.flatMap((item) => {
+    const row = { item, states: states.get(item.id) };
+    return keyOf(item) === chosen ? [row, { states: row.states }] : [row];
+  });
   renew(
     byId("contents"),
     rows,
-    ({ item }) => (item ? `${keyOf(item)} ${isCluster}` : "holders"),
-    ({ item }) => (item ? create(item, isCluster) : make("tr", { className: "holders" }, make("td", { colSpan: 5 }))),
-    (element, { item, holders }) => (item ? update(element, item, isCluster ? list.nodes : null) : updateHolders(element, holders)),
+    ({ item }) => (item ? keyOf(item) : "holders"),
+    ({ item }) => (item ? create(item) : make("tr", { className: "holders" }, make("td", { colSpan: 4 }))),
+    (element, row) => (row.item ? update(element, row) : updateHolders(element, row)),
   );
 }
 
-function countText({ total }, found, shown) {
-  const count = found === null ? plural(total, "item") : `${found} of ${plural(total, "item")}`;
-  return shown < (found ?? total) ? `${count}, ${shown} shown` : count;
-}
-
-function notes({ items, total, missing }) {
-  const cut = items.length < total ? [`The filter searches the ${items.length} most recently read items.`] : [];
-  return [...missing.map((one) => `${MISSING[one.reason]} ${names(one.names, one.count)}.`), ...cut];
-}
-
-function create(one, isCluster) {
-  const name = make("th", { scope: "row" }, make("code", { title: one.id }, shortName(one.name ?? one.id)), make("span", { className: "kind" }));
-  const cells = ["Source", "Size", isCluster ? "Nodes" : "Complete", "Last read"].map((label) => make("td", { dataset: { label } }));
-  cells[1].className = "number";
-  // The API names the nodes only for images.
-  cells[2].append(isCluster && one.kind === "image" ? make("button", { type: "button", className: "link", onclick: () => choose(one) }) : make("span"));
+function create(item) {
+  const name = make("th", { scope: "row" }, make("code", { title: item.id }, shortName(item.name ?? item.id)), " ", make("span", { className: "kind" }));
+  const cells = ["Size", "Nodes", "Last read"].map((label) => make("td", { dataset: { label } }));
+  cells[0].className = "number";
+  cells[1].append(make("button", { type: "button", className: "link", onclick: () => choose(item) }));
   return make("tr", {}, name, ...cells);
 }
 
 function choose(item) {
-  chosen = keyOf(item) === chosen?.key ? null : { key: keyOf(item), id: item.id, holders: null };
+  chosen = keyOf(item) === chosen ? null : keyOf(item);
   show();
-  if (chosen !== null) askCluster();
 }
 
-// `nodes` is the number of nodes in the cluster's list, and null for this node's.
-function update(element, one, nodes) {
-  const [name, source, size, { firstElementChild: where }, read] = element.children;
-  setText(name.lastElementChild, one.kind);
-  setText(source, one.source);
-  setText(size, one.size_bytes === null ? "unknown" : bytes(one.size_bytes));
-  setText(where, nodes === null ? completeness(one) : nodesText(one, nodes));
-  if (where.matches("button")) where.setAttribute("aria-expanded", String(keyOf(one) === chosen?.key));
-  setTextAndAge(read, one.last_read_at === null ? "–" : "", one.last_read_at);
+function update(element, { item, states }) {
+  const [name, size, { firstElementChild: nodes }, read] = element.children;
+  const count = (kinds) => Object.keys(kinds).reduce((sum, state) => sum + states[state].length, 0);
+  setText(name.lastElementChild, item.name === null ? `${item.kind} from ${item.source}` : item.kind);
+  setText(size, item.size_bytes === null ? "unknown" : bytes(item.size_bytes));
+  setText(nodes, `${count(COMPLETE)} of ${list.nodes}${count(INCOMPLETE) > 0 ? `, and ${count(INCOMPLETE)} in part` : ""}`);
+  nodes.setAttribute("aria-expanded", String(keyOf(item) === chosen));
+  setTextAndAge(read, item.last_read_at === null ? "–" : "", item.last_read_at);
 }
 
-const completeness = (one) => (one.complete_nodes > 0 ? "100 %" : share(one.held_bytes, one.size_bytes ?? 0));
-
-function nodesText(one, nodes) {
-  if (one.states) {
-    const others = Object.keys(STATES).filter((state) => state !== "containerd" && one.states[state] > 0);
-    return [`${one.states.containerd} of ${nodes} in containerd`, ...others.map((state) => `${one.states[state]} ${STATES[state]}`)].join(", ");
-  }
-  const partial = one.nodes - one.complete_nodes;
-  return `${one.complete_nodes} of ${nodes}${partial > 0 ? ` (+${partial} partial)` : ""}`;
-}
-
-function updateHolders(element, holders) {
-  const found = Object.entries(holders?.states ?? {}).filter(([, nodes]) => nodes.length > 0);
-  const lines = found.map(([state, nodes]) => `${nodes.length} ${STATES[state]}: ${nodes.join(", ")}`);
-  if (lines.length === 0) lines.push(holders === null ? "Asking the nodes…" : "No node has it.");
+function updateHolders(element, { states }) {
+  const found = Object.entries({ ...COMPLETE, ...INCOMPLETE }).filter(([state]) => states[state].length > 0);
+  const lines = found.map(([state, words]) => `${words}: ${states[state].join(", ")}`);
   renew(element.firstElementChild, lines, String, (line) => make("p", {}, line), () => {});
 }

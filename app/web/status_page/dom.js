@@ -17,6 +17,7 @@ export function setText(element, text) {
 
 // Updates the children of `parent` in place, one for each of `items`, so that focus, selection and transitions stay.
 export function renew(parent, items, keyOf, create, update) {
+  const focused = parent.contains(document.activeElement) ? document.activeElement : null;
   const known = new Map([...parent.children].map((child) => [child.dataset.key, child]));
   let before = parent.firstElementChild;
   for (const item of items) {
@@ -32,4 +33,11 @@ export function renew(parent, items, keyOf, create, update) {
     else parent.insertBefore(child, before);
   }
   for (const gone of known.values()) gone.remove();
+  if (focused !== null && focused !== document.activeElement) refocus(focused, parent);
+}
+
+// An element loses the focus when it moves. If it is gone, its list takes the focus, so that the keyboard keeps its place.
+function refocus(element, list) {
+  if (!element.isConnected) list.tabIndex = -1;
+  (element.isConnected ? element : list).focus({ preventScroll: true });
 }

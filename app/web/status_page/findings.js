@@ -7,17 +7,17 @@ import { ask, pauseFor, poll } from "./poll.js";
 const PAUSE_MS = 5000;
 
 // `onReport` is called with each report.
-export function findings(onReport) {
+export function pollFindings(onReport) {
   poll("findings", async () => {
     const report = await ask("api/v1/findings");
-    show(report);
     onReport(report);
     return pauseFor(report.nodes, PAUSE_MS);
   });
 }
 
-function show(report) {
-  const rows = [...report.findings.map(ofFinding), ...report.unknown.map(ofUnknown)];
+// `silent` has the live nodes that have sent no findings, grouped by the reason.
+export function findings(report, silent) {
+  const rows = [...report.findings.map(ofFinding), ...silent.map(ofSilent)];
   byId("findings-panel").hidden = rows.length === 0;
   setText(byId("findings-count"), String(rows.length));
   renew(byId("findings"), rows, (row) => row.key, create, update);
@@ -36,8 +36,8 @@ function ofFinding({ verdict, subject, seen, advice, lines, size_bytes: size, no
   };
 }
 
-function ofUnknown({ why, nodes }) {
-  return { key: why, verdict: "unknown", subject: names(nodes), text: why, lines: "", reporters: "" };
+function ofSilent({ why, nodes }) {
+  return { key: why, verdict: "no response", subject: names(nodes), text: why, lines: "", reporters: "" };
 }
 
 function create({ verdict }) {

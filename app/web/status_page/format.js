@@ -56,3 +56,14 @@ export function names(list, count = list.length) {
   const shown = list.slice(0, NAMES_MAX);
   return shown.join(", ") + (count > shown.length ? ` and ${count - shown.length} more` : "");
 }
+
+const MISSING = { no_answer: "Not included:", truncated: "Included only in part:" };
+
+// Names the nodes that are missing from a list. What is wrong with them is for the health tile to say.
+export const missingText = (missing) => missing.map((one) => `${MISSING[one.reason]} ${names(one.names, one.count)}.`).join(" ");
+
+// The period of the totals of these nodes, each of which has its own start.
+export function period(totals) {
+  const [since] = totals.map((one) => one.since).sort();
+  return since === undefined ? "" : `since ${since.slice(0, 16).replace("T", " ")} UTC`;
+}

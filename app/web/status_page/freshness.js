@@ -32,10 +32,10 @@ function show() {
   const [state, text] = overall();
   byId("live").dataset.state = state;
   setText(byId("live"), text);
-  byId("unreachable").hidden = !isUnreachable();
+  for (const id of ["unreachable", "unreachable-advice"]) byId(id).hidden = !isUnreachable();
   if (!isUnreachable()) return;
   const last = receivedAt.get("events") ?? null;
-  setTextAndAge(byId("unreachable-age"), last === null ? "It has sent no figures" : "The figures below are from its last update, ", last);
+  setTextAndAge(byId("unreachable-age"), last === null ? "It has sent no figures." : "All figures are old. The last update was ", last);
 }
 
 function overall() {

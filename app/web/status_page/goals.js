@@ -19,7 +19,7 @@ export function goals() {
 }
 
 function show({ goals: list, unanswered, faults }) {
-  const notes = [...faults, ...(unanswered.length > 0 ? [`No response from ${names(unanswered)}.`] : [])];
+  const notes = [...faults, ...(unanswered.length > 0 ? [`Not included: ${names(unanswered)}.`] : [])];
   const ready = list.filter((one) => one.ready_nodes === one.wanted_nodes).length;
   byId("goals-panel").hidden = list.length + notes.length === 0;
   byId("goals-notes").hidden = notes.length === 0;
@@ -33,7 +33,7 @@ function remark({ state, why, count, names: nodes }) {
 }
 
 function create(one) {
-  const name = make("th", { scope: "row" }, make("code"), make("span", { className: "kind" }, one.reason));
+  const name = make("th", { scope: "row" }, make("code"), " ", make("span", { className: "kind" }, one.reason));
   const cells = ["Size", "Ready", "Remarks"].map((label) => make("td", { dataset: { label } }));
   cells.slice(0, 2).forEach((cell) => cell.classList.add("number"));
   return make("tr", {}, name, ...cells);

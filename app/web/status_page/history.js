@@ -12,7 +12,7 @@ export class History {
     this.last = null;
   }
 
-  // `counters` are bytes by source, by node. A new or restarted node begins at its new count.
+  // `counters` are bytes by source. A restarted node begins at its new count.
   add(time, counters) {
     if (this.last !== null && time - this.last.time < SAMPLE_SECONDS * 0.9) return;
     // The first sample has the rate 0, because the chart draws each rate back to the sample before it.
@@ -20,11 +20,7 @@ export class History {
     this.last = { time, counters };
     this.times.push(time);
     SOURCES.forEach(([source], place) => {
-      let grown = 0;
-      for (const [node, now] of Object.entries(counters)) {
-        const then = before.counters[node];
-        if (then !== undefined && now[source] >= then[source]) grown += now[source] - then[source];
-      }
+      const grown = Math.max(0, counters[source] - before.counters[source]);
       this.rates[place].push(grown / (time - before.time));
     });
     while (this.times[0] < time - SECONDS_KEPT) {

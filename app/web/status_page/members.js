@@ -1,23 +1,24 @@
 // Members by zone, with their state, cache and traffic.
 
 import { byId, make, renew, setText } from "./dom.js";
-import { bytes, share } from "./format.js";
+import { bytes, period } from "./format.js";
 import { isUnreachable } from "./freshness.js";
-import { added, delivered, DELIVERED_SOURCES, legend, split, total } from "./sources.js";
+import { STATES } from "./nodes.js";
 
 const SHOWN_MAX = 100;
 const before = new Map();
 
-// `notJoined` has the addresses of the nodes that should run peerd, and are no members.
-export function members(known, notJoined) {
-  const current = isUnreachable() ? known.map(withoutContact) : known;
-  const list = [...current, ...notJoined.map((name) => ({ name, state: "failed", stateText: "not joined" }))];
+const stateText = (member) => member.stateText ?? STATES[member.state];
+
+// `nodes` is from `nodesOf`.
+export function members(nodes) {
+  const list = isUnreachable() ? nodes.map(withoutContact) : nodes;
   announce(list);
   const shown = list.length > SHOWN_MAX ? mostRelevant(list) : list;
   setText(byId("members-count"), aliveText(list) + (shown.length < list.length ? `, ${shown.length} shown` : ""));
   renew(byId("members"), rows(shown), (row) => row.key, create, update);
-  const sum = added(shown.filter((member) => member.load).map((member) => delivered(member.load)), DELIVERED_SOURCES);
-  legend(byId("members-legend"), DELIVERED_SOURCES.filter(([source]) => sum[source] > 0));
+  const since = period(list.map((member) => member.load?.totals).filter(Boolean));
+  setText(byId("members-period"), since && `Traffic ${since}, as in “Upstream traffic saved”. A node also downloads for its peers.`);
 }
 
 // Without its own node, the page knows only what the others were.
@@ -33,7 +34,7 @@ function aliveText(list) {
 
 // Of many members, show failed ones first, then this node, then others.
 function mostRelevant(list) {
-  const weight = (member) => (member.state === "failed" ? 0 : member.me ? 1 : member.state === "left" ? 3 : 2);
+  const weight = (member) => (member.state === "failed" || member.state === "absent" ? 0 : member.me ? 1 : member.state === "left" ? 3 : 2);
   return [...list].sort((one, other) => weight(one) - weight(other)).slice(0, SHOWN_MAX);
 }
 
@@ -52,14 +53,13 @@ function rows(list) {
 
 function create(row) {
   if (row.those !== undefined) {
-    return make("tr", { className: "zone" }, make("th", { colSpan: 7, scope: "colgroup" }));
+    return make("tr", { className: "zone" }, make("th", { colSpan: 5, scope: "colgroup" }));
   }
-  const name = make("th", { scope: "row" }, make("b"), make("span", { className: "badge", hidden: !row.member.me }, "this node"));
+  const name = make("th", { scope: "row" }, make("b"), " ", make("span", { className: "badge", hidden: !row.member.me }, "this node"));
   const state = make("td", {}, make("span", { className: "state" }));
   const cache = make("td", { dataset: { label: "Cache" } }, make("div", { className: "meter" }, make("i")), make("span"), make("p", { className: "remark" }));
-  const sent = make("td", { dataset: { label: "To clients" } }, make("div", { className: "split", attributes: { role: "img" } }), make("span"));
-  const numbers = ["From cache or peers", "To peers", "Keys"].map((label) => make("td", { className: "number", dataset: { label } }));
-  return make("tr", {}, name, state, cache, sent, ...numbers);
+  const numbers = ["Sent to clients", "From upstream"].map((label) => make("td", { className: "number", dataset: { label } }));
+  return make("tr", {}, name, state, cache, ...numbers);
 }
 
 function update(element, row) {
@@ -68,25 +68,20 @@ function update(element, row) {
     return;
   }
   const { member } = row;
-  const [name, state, cache, sent, spared, uploaded, keys] = element.children;
+  const [name, state, cache, sent, downloaded] = element.children;
   element.dataset.state = member.state;
   setText(name.firstElementChild, member.name);
   name.title = [member.peer_address, member.version && `version ${member.version}`].filter(Boolean).join(", ");
   state.firstElementChild.dataset.state = member.state;
-  setText(state.firstElementChild, member.stateText ?? member.state);
+  setText(state.firstElementChild, stateText(member));
   const { load } = member;
   const used = load ? load.cache_used_bytes : 0;
   const [meter, usage, shortage] = cache.children;
   meter.firstElementChild.style.width = load ? `${Math.min(100, (100 * used) / load.cache_limit_bytes)}%` : "0";
   setText(usage, load ? `${bytes(used)} of ${bytes(load.cache_limit_bytes)}` : "–");
   setText(shortage, load && load.cache_limit_bytes < load.cache_quota_bytes ? `no room for the configured ${bytes(load.cache_quota_bytes)}` : "");
-  const got = added(load ? [delivered(load)] : [], DELIVERED_SOURCES);
-  const sum = total(got, DELIVERED_SOURCES);
-  split(sent.firstElementChild, got, DELIVERED_SOURCES);
-  setText(sent.lastElementChild, load ? bytes(load.balance.delivered) : "–");
-  setText(spared, share(sum - got.upstream, sum));
-  setText(uploaded, load ? bytes(load.uploaded) : "–");
-  setText(keys, member.state === "alive" ? String(member.keys) : "–");
+  setText(sent, load?.totals ? bytes(load.totals.delivered_bytes) : "–");
+  setText(downloaded, load?.totals ? bytes(load.totals.upstream_bytes) : "–");
 }
 
 // Changes for screen readers. Others see them in the table.
@@ -94,7 +89,7 @@ function announce(list) {
   const news = [];
   for (const member of list) {
     const was = before.get(member.name);
-    if (before.size > 0 && was !== member.state) news.push(`${member.name} ${member.state === "alive" ? "is alive" : (member.stateText ?? member.state)}`);
+    if (before.size > 0 && was !== member.state) news.push(`${member.name} ${member.state === "alive" ? "is alive" : stateText(member)}`);
   }
   list.forEach((member) => before.set(member.name, member.state));
   if (news.length > 0) byId("announcer").textContent = news.join(", ");

@@ -5,12 +5,12 @@ import { setClock } from "./clock.js";
 import { contents } from "./contents.js";
 import { errors } from "./errors.js";
 import { listen } from "./events.js";
-import { findings } from "./findings.js";
-import { failed, isUnreachable, received } from "./freshness.js";
+import { findings, pollFindings } from "./findings.js";
+import { failed, received } from "./freshness.js";
 import { goals } from "./goals.js";
 import { History } from "./history.js";
-import { images } from "./images.js";
 import { members } from "./members.js";
+import { nodesOf } from "./nodes.js";
 import { ask } from "./poll.js";
 import { rememberPanels } from "./preferences.js";
 import { pulls } from "./pulls.js";
@@ -18,37 +18,46 @@ import { summary } from "./summary.js";
 import { theme } from "./theme.js";
 import { transfers } from "./transfers.js";
 
-const histories = { cluster: new History(), node: new History() };
-const drawing = chart(histories);
+let history = new History();
+let status = null;
+let known = null;
+let report = null;
+let transferList = null;
+
+const drawing = chart(() => history);
 rememberPanels();
 theme(() => drawing.recolour());
 contents();
 goals();
 pulls();
 
-let status = null;
-let known = null;
-let report = null;
-
-function summed() {
-  if (status !== null && known !== null) summary(status, known, report ?? status.report);
+function showNodes() {
+  if (status === null || known === null) return;
+  const latest = report ?? status.report;
+  const { nodes, silent } = nodesOf(known, latest);
+  summary(status, nodes, silent, latest);
+  findings(latest, silent);
+  members(nodes);
 }
 
-function showMembers() {
-  if (known !== null) members(known.members, known.not_joined);
+// These parts use other words while the node is unreachable.
+function showAll() {
+  showNodes();
+  if (transferList !== null) transfers(transferList);
+  drawing.draw();
 }
 
-findings((document) => {
+pollFindings((document) => {
   report = document;
-  summed();
+  showNodes();
 });
 
-// The node remembers its own counters. Those of other members are only collected while a page is visible.
+// The node remembers its counters, so the chart also has the time before the page was visible.
 async function loadHistory() {
   const found = document.hidden ? null : await ask("api/v1/history").catch(() => null);
   if (found === null) return; // The chart then continues with the events.
-  histories.node = new History();
-  for (const one of found.samples) histories.node.add(Date.now() / 1000 - one.age_seconds, { me: one.served });
+  history = new History();
+  for (const one of found.samples) history.add(Date.now() / 1000 - one.age_seconds, one.served);
 }
 loadHistory();
 document.addEventListener("visibilitychange", loadHistory);
@@ -57,29 +66,22 @@ const handlers = {
   status(document) {
     status = document;
     setClock(status.node);
-    const hasReturned = isUnreachable();
     received("events");
-    if (hasReturned) showMembers();
-    summed();
     errors(document.recent_errors);
-    histories.node.add(Date.now() / 1000, { me: document.bytes.served });
-    drawing.draw();
+    history.add(Date.now() / 1000, document.bytes.served);
+    showAll();
   },
   members(document) {
     known = document;
-    summed();
-    showMembers();
-    const served = known.members.filter((member) => member.load).map((member) => [member.name, member.load.served]);
-    histories.cluster.add(Date.now() / 1000, Object.fromEntries(served));
+    showNodes();
   },
   transfers(document) {
-    transfers(document.transfers);
+    transferList = document.transfers;
+    transfers(transferList);
   },
-  images,
 };
 
 listen(handlers, () => {
   failed("events");
-  summed();
-  showMembers();
+  showAll();
 });

@@ -2,7 +2,7 @@
 
 import { setTextAndAge } from "./clock.js";
 import { byId, make, renew, setText } from "./dom.js";
-import { bytes, plural, seconds, shortName, shortNode } from "./format.js";
+import { bytes, missingText, plural, seconds, shortName, shortNode } from "./format.js";
 import { ask, pauseFor, poll } from "./poll.js";
 import { byNode, hasFailed, isSame, mainPull, mayBeginBefore, nameOf, rolloutsOf, slowestPull } from "./rollouts.js";
 import { added, PULL_SOURCES, split, total } from "./sources.js";
@@ -15,6 +15,7 @@ const SHOWN_MAX = 5;
 
 let list = null;
 let rollouts = [];
+let lastKey = 0; // A rollout keeps its key, and so its row, while pulls join it or drop out of the list.
 let chosen = null; // Until the reader chooses a rollout, the one with the slowest pull is shown.
 let showsAllRollouts = false;
 let showsAllNodes = false;
@@ -24,15 +25,18 @@ export function pulls() {
     const recent = await ask(`api/v1/pulls?all_nodes=true&limit=${RECENT_MAX}`);
     const found = rolloutsOf(recent.pulls);
     if (recent.pulls.length === RECENT_MAX) await complete(found);
+    for (const one of found) one.key = rollouts.find((old) => isSame(old, one) && !found.some(({ key }) => key === old.key))?.key ?? ++lastKey;
     list = recent;
     rollouts = found;
     show();
     return pauseFor(list.nodes, PAUSE_MS);
   });
   // A rollout that the reader examines stays, also if a slower pull arrives.
-  byId("rollout").addEventListener("click", () => {
-    chosen = current(rollouts);
-  });
+  for (const event of ["click", "focusin"]) {
+    byId("rollout").addEventListener(event, () => {
+      chosen = current(rollouts);
+    });
+  }
   byId("pulls-more").addEventListener("click", () => {
     showsAllRollouts = !showsAllRollouts;
     show();
@@ -85,14 +89,14 @@ function showFailures() {
 
 function describe(element, pull, prefix = "") {
   const what = `${shortName(nameOf(rolloutOf(pull, rollouts)))} on ${shortNode(pull.node)}`;
-  setTextAndAge(element, `${prefix}${what} · ${explanation(pull)} · `, pull.started_at);
+  setTextAndAge(element, `${[prefix + what, explanation(pull)].filter(Boolean).join(" · ")} · `, pull.started_at);
 }
 
 function showTile() {
   const pull = slowestPull(rollouts);
   setText(byId("slowest"), pull ? seconds(pull.seconds) : "–");
   if (pull) describe(byId("slowest-remark"), pull);
-  else setText(byId("slowest-remark"), rollouts.length > 0 ? "no pull has completed" : "no pulls by containerd yet");
+  else setText(byId("slowest-remark"), rollouts.length > 0 ? "no pull has completed" : "no pulls yet");
 }
 
 function show() {
@@ -101,14 +105,15 @@ function show() {
   byId("pulls-empty").hidden = rollouts.length > 0;
   byId("pulls-body").hidden = rollouts.length === 0;
   const missing = list.missing.filter((one) => one.reason !== "truncated"); // Those have sent their latest pulls.
-  const unknown = missing.reduce((count, one) => count + one.count, 0);
-  setText(byId("pulls-count"), `on ${plural(list.nodes, "node")}${unknown > 0 ? ` · ${unknown} unknown` : ""}`);
+  setText(byId("pulls-count"), `on ${plural(list.nodes, "node")}`);
+  setText(byId("pulls-notes"), missingText(missing));
   if (rollouts.length === 0) return;
   const shown = current(rollouts);
-  const first = rollouts.filter((one, place) => place < SHOWN_MAX || one === shown || one.pulls.some(hasFailed));
+  const focused = Number(document.querySelector("#pulls > :focus-within")?.dataset.key);
+  const first = rollouts.filter((one, place) => place < SHOWN_MAX || one === shown || one.key === focused || one.pulls.some(hasFailed));
   byId("pulls-more").hidden = first.length === rollouts.length;
   setText(byId("pulls-more"), showsAllRollouts ? "Show fewer" : `Show all ${rollouts.length}`);
-  renew(byId("pulls"), showsAllRollouts ? rollouts : first, (one) => `${one.image} ${one.start}`, create, (element, one) => {
+  renew(byId("pulls"), showsAllRollouts ? rollouts : first, (one) => one.key, create, (element, one) => {
     update(element, one);
     element.firstElementChild.setAttribute("aria-pressed", String(one === shown));
     element.firstElementChild.onclick = () => {
@@ -117,7 +122,7 @@ function show() {
       byId("rollout").scrollIntoView({ block: "nearest" }); // On a narrow screen, it is below the list.
     };
   });
-  timeline(shown, missing, showsAllNodes);
+  timeline(shown, showsAllNodes);
 }
 
 function create() {

@@ -52,7 +52,7 @@ export function slowestPull(rollouts) {
 
 // Of one node's pulls, the one that stands for the node: the last if it has not completed, otherwise the slowest complete one.
 export function mainPull(pulls) {
-  if (pulls.at(-1)?.state !== "complete") return pulls.at(-1);
+  if (pulls.at(-1).state !== "complete") return pulls.at(-1);
   return pulls.filter((one) => one.state === "complete").reduce(slower);
 }
 

@@ -4,32 +4,24 @@ import { bytes } from "./format.js";
 import { make, renew } from "./dom.js";
 
 const CACHE = ["cache", "local cache", "from local cache"];
-const PREPARED = ["prepared", "prepared", "prepared"];
 const PEER = ["peer", "peers", "from peers"];
-const UPSTREAM = ["upstream", "upstream", "from upstream"];
 
 // Of responses, in the order of the chart's stack: upstream on top.
-export const SOURCES = [CACHE, ["containerd", "containerd", "from containerd"], PEER, UPSTREAM];
-export const DELIVERED_SOURCES = [PREPARED, ...SOURCES];
+export const SOURCES = [CACHE, ["containerd", "containerd", "from containerd"], PEER, ["upstream", "upstream", "from upstream"]];
 export const PULL_SOURCES = [
   ["present", "already present", "already present"],
-  PREPARED,
+  ["prepared", "prepared", "prepared"],
   CACHE,
   PEER,
-  UPSTREAM,
+  ["upstream", "registry", "from the registry"],
   ["bypassed", "bypassed", "without peerd"],
   ["lazy", "read on demand", "read on demand"],
 ];
 
-export const total = (counts, sources = SOURCES) => sources.reduce((sum, [name]) => sum + counts[name], 0);
+export const total = (counts, sources) => sources.reduce((sum, [name]) => sum + counts[name], 0);
 
 export function added(many, sources) {
   return Object.fromEntries(sources.map(([name]) => [name, many.reduce((sum, counts) => sum + counts[name], 0)]));
-}
-
-// What the clients of a member got, by source.
-export function delivered({ served, balance }) {
-  return { ...served, prepared: Math.max(0, balance.delivered + balance.repeated - total(served)) };
 }
 
 // Such as "1.00 MiB from peers, 2.00 MiB from upstream"; empty without bytes.

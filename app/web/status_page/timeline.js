@@ -1,7 +1,7 @@
 // A rollout as a picture: a row for each node, and in it a bar for each pull, all on one time axis. A row unfolds to its pulls.
 
 import { byId, make, renew, setText } from "./dom.js";
-import { names, plural, seconds, shortName, shortNode, timeOfDay } from "./format.js";
+import { plural, seconds, shortName, shortNode, timeOfDay } from "./format.js";
 import { byNode, hasFailed, mainPull, nameOf } from "./rollouts.js";
 import { added, bySource, legend, PULL_SOURCES, split, total } from "./sources.js";
 
@@ -9,8 +9,7 @@ const NODES_MAX = 20;
 const STEPS = [0.1, 0.2, 0.5, 1, 2, 5, 10, 15, 30, 60, 120, 300, 600, 900, 1800, 3600, 7200, 21600, 86400];
 const TICKS_MAX = 5;
 
-// `missing` are the nodes that did not respond.
-export function timeline(rollout, missing, showsAll) {
+export function timeline(rollout, showsAll) {
   const nodes = [...byNode(rollout)].map(([node, pulls]) => ({ node, label: shortNode(node), pulls }));
   const shown = showsAll ? nodes : mostRelevant(nodes);
   byId("rollout-more").hidden = nodes.length <= NODES_MAX;
@@ -26,8 +25,7 @@ export function timeline(rollout, missing, showsAll) {
   const part = shown.length < nodes.length ? `, the ${shown.length} slowest shown` : "";
   setText(byId("rollout-facts"), `from ${began}, ${seconds(duration)} for ${plural(nodes.length, "node")}${part}`);
   byId("rollout-private").hidden = rollout.pulls.some((one) => one.image !== null);
-  const unknown = missing.map((one) => ({ node: names(one.names, one.count), label: names(one.names.map(shortNode), one.count), pulls: [] }));
-  renew(byId("rollout-nodes"), [...shown, ...unknown], (row) => row.node, create, (element, row) => update(element, row, axis));
+  renew(byId("rollout-nodes"), shown, (row) => row.node, create, (element, row) => update(element, row, axis));
   const ticks = [...Array(steps + 1).keys()];
   renew(byId("rollout-axis"), ticks, String, () => make("li"), (element, tick) => {
     element.style.left = percent(tick, steps);
@@ -39,9 +37,9 @@ export function timeline(rollout, missing, showsAll) {
   legend(byId("rollout-legend"), [...PULL_SOURCES.filter(([source]) => sum[source] > 0), ...tail]);
 }
 
-// Of many nodes, those that have failed or took longest, and those that the reader has unfolded, in their order.
+// Of many nodes, those that have failed or took longest, and those that the reader has unfolded or focused, in their order.
 function mostRelevant(nodes) {
-  const unfolded = new Set([...document.querySelectorAll("#rollout-nodes > :has([open])")].map((row) => row.dataset.key));
+  const unfolded = new Set([...document.querySelectorAll("#rollout-nodes > :is(:has([open]), :focus-within)")].map((row) => row.dataset.key));
   const weight = ({ pulls }) => (hasFailed(pulls.at(-1)) ? Number.MAX_VALUE : Math.max(...pulls.map((one) => one.seconds)));
   const worst = new Set([...nodes].sort((one, other) => weight(other) - weight(one)).slice(0, NODES_MAX));
   return nodes.filter((one) => worst.has(one) || unfolded.has(one.node));
@@ -56,7 +54,7 @@ function drawn({ bytes }) {
 }
 
 function create({ label }) {
-  const result = make("span", { className: "result" }, make("b"), " ", make("span"));
+  const result = make("span", { className: "result" }, make("b"), " ", make("span", {}, make("span", { className: "sources" }), " ", make("span", { className: "cause" })));
   const summary = make("summary", {}, make("span", { className: "node" }, label), make("span", { className: "lane" }), result);
   return make("li", {}, make("details", {}, summary, make("div", { className: "attempts" }, make("p"), make("ol"))));
 }
@@ -66,10 +64,12 @@ function update(element, { node, pulls }, axis) {
   const [, lane, result] = summary.children;
   const main = mainPull(pulls);
   const failures = pulls.filter((one) => one !== main && hasFailed(one)).length;
-  element.dataset.state = main?.state ?? "missing";
-  setText(result.firstElementChild, main ? seconds(main.seconds) : "unknown");
-  setText(result.lastElementChild, main ? explanation(main) + (failures > 0 ? ` · ${plural(failures, "other pull")} failed` : "") : "no response");
-  setText(attempts.firstElementChild, main ? `${plural(pulls.length, "pull")} on ${node}:` : `No response from ${node}.`);
+  const [sources, cause] = result.lastElementChild.children;
+  element.dataset.state = main.state;
+  setText(result.firstElementChild, seconds(main.seconds));
+  setText(sources, bySource(drawn(main), PULL_SOURCES).replaceAll(", ", ",\n"));
+  setText(cause, [explanation(main), failures > 0 && `${plural(failures, "other pull")} failed`].filter(Boolean).join(" · "));
+  setText(attempts.firstElementChild, `${plural(pulls.length, "pull")} on ${node}:`);
   renew(attempts.lastElementChild, pulls, (pull) => pull.started_at, () => make("li"), (line, pull) => {
     line.dataset.state = pull.state;
     setText(line, description(pull));
@@ -86,17 +86,18 @@ function update(element, { node, pulls }, axis) {
 
 function description(pull) {
   const sources = bySource(pull.bytes, PULL_SOURCES) || "no bytes";
-  return [timeOfDay(pull.started_at), seconds(pull.seconds), explanation(pull), sources].join(" · ");
+  return [timeOfDay(pull.started_at), seconds(pull.seconds), explanation(pull), sources].filter(Boolean).join(" · ");
 }
 
-// Why a pull took its time, or failed.
+// Why a pull took its time, or failed; empty if that is unknown.
 export function explanation({ state, error, before_peerd: isEarlier, waited_for: wait, bytes }) {
   if (state === "failed" || state === "abandoned") return error === null ? state : `${state}: ${error}`;
+  if (state === "unknown") return "end unknown";
   if (isEarlier) return "before peerd ran";
   if (state === "running") return wait === null ? "running" : `waiting for ${culprit(wait)}`;
   if (bytes.bypassed > 0) return "bypassed peerd";
   if (bytes.prepared > 0 && bytes.cache + bytes.peer + bytes.upstream === 0) return "prepared";
-  return wait === null ? "cause unknown" : `waited for ${culprit(wait)}`;
+  return wait === null ? "" : `waited for ${culprit(wait)}`;
 }
 
 function culprit({ kind, name }) {

@@ -3,6 +3,7 @@
 import { setTextAndAge } from "./clock.js";
 import { byId, make, renew, setText } from "./dom.js";
 import { bytes, rate, share, shortKey, shortName } from "./format.js";
+import { isUnreachable } from "./freshness.js";
 import { bySource, SOURCES, split } from "./sources.js";
 
 const ENDED_SHOWN = 6;
@@ -15,7 +16,7 @@ const isMetadata = (one) => one.door === "mirror" && (one.total_bytes ?? one.don
 export function transfers(list) {
   const running = list.filter((one) => one.state === "waiting" || one.state === "running");
   const ended = list.filter((one) => (one.state === "finished" && !isMetadata(one)) || one.state === "broken").slice(0, ENDED_SHOWN);
-  setText(byId("transfers-count"), running.length > 0 ? `${running.length} running` : "none running");
+  setText(byId("transfers-count"), isUnreachable() ? "unknown" : `${running.length || "none"} running`);
   byId("transfers-empty").hidden = running.length + ended.length > 0;
   renew(byId("transfers"), [...running, ...ended], (one) => one.id, create, update);
 }
@@ -34,13 +35,14 @@ function update(element, one) {
   const [state, amount, speed] = facts.children;
   element.dataset.state = one.state;
   split(bar, one.source_bytes, SOURCES, one.total_bytes ?? one.done_bytes);
-  state.dataset.state = one.state;
-  setText(state, one.closed_by_client ? "closed by client" : STATES[one.state]);
   const isActive = one.state === "running" || one.state === "waiting";
+  const isOld = isActive && isUnreachable();
+  state.dataset.state = isOld ? "unknown" : one.state;
+  setText(state, one.closed_by_client ? "closed by client" : `${isOld ? "was " : ""}${STATES[one.state]}`);
   const sources = bySource(one.source_bytes, SOURCES);
   const isWhole = !isActive && one.state !== "broken" && !one.closed_by_client;
   setText(amount, isWhole ? sources || bytes(0) : [progress(one), sources].filter(Boolean).join(" · "));
-  setTextAndAge(speed, `${rate(one.rate_bytes_per_second)} · began `, one.started_at);
+  setTextAndAge(speed, isOld ? "began " : `${rate(one.rate_bytes_per_second)} · began `, one.started_at);
 }
 
 function progress({ done_bytes: done, total_bytes: whole }) {
