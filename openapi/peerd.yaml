@@ -2128,7 +2128,7 @@ components:
             type: about:blank
             title: Unauthorized
             status: 401
-            detail: "upstream answers 401 for https://account.blob.core.windows.net/…/disk.img: it requires another credential"
+            detail: "upstream answers 401 for https://account.blob.core.windows.net/…3f9a1c2e: it requires another credential"
             advice: "send a credential that upstream accepts, or give the node a credential with --registry-auth, which lets every pod pull what it opens"
     HubUnauthorized:
       description: The hub responded 401.
@@ -2181,7 +2181,7 @@ components:
                 type: about:blank
                 title: Forbidden
                 status: 403
-                detail: "upstream answers 403 for https://account.blob.core.windows.net/…/disk.img: it requires another credential"
+                detail: "upstream answers 403 for https://account.blob.core.windows.net/…3f9a1c2e: it requires another credential"
                 advice: "send a credential that upstream accepts, or give the node a credential with --registry-auth, which lets every pod pull what it opens"
             policy:
               summary: forbidden by this node's policy
@@ -2200,7 +2200,7 @@ components:
             type: about:blank
             title: Not Found
             status: 404
-            detail: "upstream answers 404 for https://account.blob.core.windows.net/…/disk.img: not found"
+            detail: "upstream answers 404 for https://account.blob.core.windows.net/…3f9a1c2e: not found"
     ContentNotFound:
       description: The content is not cached on this node, or with `all_nodes` on any node.
       headers: *common_headers
@@ -3121,7 +3121,7 @@ components:
       description: Bytes of one image or file that upstream has sent to all members.
       required: [name, size_bytes, upstream_bytes, distinct_bytes, copies, last_at]
       properties:
-        name: { type: string, description: "`<registry>/<repository>`, `<hub>/<repository>`, or a URL's host and last path segment. Only the host for content that was fetched with a client's credential (unless `--consent cluster`), for gated models, and with `--consent upstream`." }
+        name: { type: string, description: "`<registry>/<repository>`, `<hub>/<repository>`, or a URL's host and a short ID. Only the host for content that was fetched with a client's credential (unless `--consent cluster`), for gated models, and with `--consent upstream`." }
         size_bytes: { type: integer, minimum: 0, description: Total size of its blobs and files of which upstream has sent anything. }
         upstream_bytes: { type: integer, minimum: 0, description: Bytes sent by upstream. }
         distinct_bytes: { type: integer, minimum: 0, description: Distinct bytes among them. }

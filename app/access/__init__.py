@@ -28,8 +28,9 @@ A client gets content through a scope if it is allowed there, and the scope cont
 
 - While upstream responds, the verdict must be fresh. The request that begins a pull always goes to the registry, from
   this node, with the pull's own secret and a new token. Other nodes may say what a repository contains.
-- Otherwise the newest verdict that the cluster knows counts, and no verdict means no.
-- A kept image that upstream has deleted counts as an outage.
+- Otherwise the newest verdict that the cluster knows counts, and no verdict means no. The same holds for a tag's digest
+  (`app.resolver.tag_answers`).
+- A kept image that upstream has deleted counts as an outage. If it was public when it was kept, it stays public.
 
 Upstream may show a credential more than it shows to others, and accepts any account in a public repository. So only a
 *member* may read all of a scope: a credential that was allowed where anonymous requests are not.
@@ -60,11 +61,13 @@ What a response does
     ------------------------   -----------------------------------------------------------------------------------
     The content                The principal is allowed, and the scope contains the content.
     401, 403, or a hub's 404   The principal is denied in the scope. This is sent to each node that knows its grant.
+                               If it still gets an image that it had, only the requested name is refused.
+    401 at the login           The same. If a login without a scope gets it too, the password is denied everywhere.
     404                        This content is refused to the principal, on this node. For a kept image, a keeper asks
                                too: if it gets the image, the 404 was a denial, and otherwise a deletion.
     Another 4xx                This content is refused to the principal, on this node.
     A page with status 200     The same, unless the request was anonymous, or the keepers get a page too.
-    429, 5xx, a timeout, or    Nothing. The facts decide, unless only this account's login fails.
+    429, 5xx, a timeout, or    Nothing. The facts decide.
     a firewall's or CDN's 403
 
 The parts
@@ -79,6 +82,7 @@ Each of these packages imports only those above it, and its `__init__.py` lists 
 
     `request`        the input and the output of an access check
     `repositories`   finds the repository to which a request belongs
+    `node_requests`  chooses the identity for requests that check no access
     `outages`        decides when to stop waiting for upstream
     `build`          connects the parts
 """

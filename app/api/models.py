@@ -427,7 +427,7 @@ class Image(BaseModel):
     name: Annotated[
         str,
         Field(
-            description="`<registry>/<repository>`, `<hub>/<repository>`, or a URL's host and last path segment. Only the host for content that was fetched with a client's credential (unless `--consent cluster`), for gated models, and with `--consent upstream`."
+            description="`<registry>/<repository>`, `<hub>/<repository>`, or a URL's host and a short ID. Only the host for content that was fetched with a client's credential (unless `--consent cluster`), for gated models, and with `--consent upstream`."
         ),
     ]
     size_bytes: Annotated[

@@ -269,22 +269,6 @@ class JobId(Document):
 
 
 @dataclass(frozen=True, slots=True)
-class ItemsRequest(Document):
-    """Asks a node to list at most `limit` of its cached images, models and files.
-
-    Attributes:
-        consent: the asking node's `--consent`, which may hide more names than the receiver's own setting.
-        has_key: whether the asking node's client has proved that it can read the TLS key, and so may see all names.
-        only_images: whether files, models and single blobs may be left out, so that more images fit.
-    """
-
-    consent: str
-    limit: _Positive
-    has_key: StrictBool = False
-    only_images: StrictBool = False
-
-
-@dataclass(frozen=True, slots=True)
 class NodeItems(Document):
     """A node's list of its cached images, models and files. `total` also counts those beyond the limit.
 

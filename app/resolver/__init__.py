@@ -35,7 +35,7 @@ set. Otherwise this node asks upstream itself, and passes errors on to the clien
 result.
 
 The resolution is also stored and advertised to peers for use in outages, unless it may be valid only for this client.
-If responses arrive out of order, the response to the later request wins. A tag counts as resolved only when this node
+If responses arrive out of order, the response to the later request wins. A client gets a tag's digest only when this node
 has its manifest.
 
 Find: which key and size?
@@ -54,7 +54,7 @@ The modules
 -----------
 
     resolve   `resolver` resolves names, and `resolution_cache` has its recent results. `file_versions` asks upstream
-              about a file.
+              about a file. `tag_answers` gives each tag one answer in the cluster.
     find      `blobs` finds blobs and files. `manifests` and `documents` find small content that is read as a whole.
     keys      `file_keys` chooses a file's key. It uses the digests that `file_checks` computes, and the `fingerprints`
               of credentials.

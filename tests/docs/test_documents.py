@@ -120,8 +120,9 @@ def test_options_in_text_exist(page: Page) -> None:
         "--tier",
         "--ulimit",
     }  # Options of pytest, benchmarks, docker-compose and Docker.
+    removed = {"--trust-peer-tags", "--no-trust-peer-tags"} if page.path.name == "CHANGELOG.md" else set()
     # `--tls-*` stands for several options.
-    assert not {name for name in named if name not in known | others and not name.endswith("*")}
+    assert not {name for name in named if name not in known | others | removed and not name.endswith("*")}
 
 
 def test_a_test_runs_each_console_line() -> None:

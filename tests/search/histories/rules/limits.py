@@ -42,7 +42,6 @@ class Limit(Enum):
     DELETED_FILE = RULES, "Returns 404 for a model or URL | Keep their copies. | Are denied."
     ONLY_RATE_LIMITED = OUTAGES, "This rule does not apply while the registry is only rate-limiting."
     FIRST_TIMEOUT = OUTAGES, "If the registry hangs, a request to it must first time out on that node"
-    BLOCKED_LOGIN = ACCESS, "The token server | The login was anonymous, the response is an HTML page"
     HIDDEN_FROM_NODE = ACCESS, "Pulls by tag then fail with that 404 until the token expires"
     WITNESSES_REPLACED = OUTAGES, "the credential must have pulled it on a node that is still in the cluster"
     OTHER_SOURCE = ACCESS, "an outage finds no copy of that layer until some node has downloaded it from this registry"

@@ -114,10 +114,9 @@ class Starts:
         if outage is None or image.foreign or not self._world.is_settled:
             return {}
         rows: Rows = {}
-        is_login_blocked = outage == FIREWALL and self._upstream.has_tokens and image.repository in READERS
         client_groups = {one.ready().get(image) for one in self._machines if image.tag in one.listed}
         if "everybody" in client_groups or ("nodes" in client_groups and machine.has_credential):
-            rows[Row.KEPT] = first_of({Limit.BLOCKED_LOGIN: is_login_blocked})
+            rows[Row.KEPT] = None
         pulled = [one for one in self._pulled if one.image is image and self._is_over(one)]
         if not any(self._has(one) for one in pulled):
             return rows
@@ -134,7 +133,7 @@ class Starts:
         for row, some in ((Row.SECRET, by_secret), (Row.NODE, by_node)):
             if some:
                 are_replaced = not any(one.machine for one in some)
-                rows[row] = first_of({Limit.WITNESSES_REPLACED: are_replaced, Limit.BLOCKED_LOGIN: is_login_blocked})
+                rows[row] = first_of({Limit.WITNESSES_REPLACED: are_replaced})
         return rows
 
     def _has(self, pulled: _Pulled) -> bool:
