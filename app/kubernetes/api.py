@@ -18,7 +18,7 @@ from kubernetes.client.configuration import Configuration
 from kubernetes.client.exceptions import ApiException
 from kubernetes.config.config_exception import ConfigException
 from kubernetes.config.incluster_config import InClusterConfigLoader
-from pydantic import BaseModel, Field, ValidationError
+from pydantic import AliasPath, BaseModel, Field, ValidationError
 
 from app import __version__
 from app.content.retry_after import retry_after_seconds
@@ -56,8 +56,14 @@ class _Metadata(BaseModel):
     next_page: str = Field(default="", alias="continue")
 
 
+class _PodSpec(BaseModel):
+    node_name: str = Field(default="", alias="nodeName")
+    node_selector: dict[str, str] = Field(default={}, alias="nodeSelector")
+
+
 class _Spec(BaseModel):
     taints: list[dict[str, Any]] = []
+    pod: _PodSpec = Field(default=_PodSpec(), validation_alias=AliasPath("template", "spec"))
 
 
 class _ApiObject(BaseModel):
@@ -123,6 +129,15 @@ class ApiServer:
         path = f"/api/v1/namespaces/{quote(self._pod.namespace)}/{resource}?dryRun=All"
         status, reply = self._request("POST", path, document)
         return reply.message if status >= 300 else None
+
+    def is_turned_off(self, daemon_set: str) -> bool:
+        """Return whether a DaemonSet in the pod's namespace has a switch of docs/emergencies.md. False if it is gone."""
+        path = f"/apis/apps/v1/namespaces/{quote(self._pod.namespace)}/daemonsets/{quote(daemon_set)}"
+        status, reply = self._request("GET", path, accept=_JSON)
+        if status == 404:
+            return False
+        pod = _check(status, reply).spec.pod
+        return pod.node_name == "peerd-is-off" or pod.node_selector.get("peerd") == "off"
 
     def zone_of_node(self) -> str | None:
         """Return the zone label of the pod's node, or None if the node has no such label."""

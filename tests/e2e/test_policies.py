@@ -66,7 +66,7 @@ class TestCompanyCluster:
 
     @pytest.fixture
     def _turned_off(self, cluster: Cluster) -> None:
-        cluster.follow("docs/emergencies.md", '"peerd": "off"')
+        cluster.follow("docs/emergencies.md", '"peerd-is-off"')
         cluster.wait_until(lambda: not any(node.listens(PORT) for node in cluster.nodes), "peerd stops")
 
     def test_install_skips_unsupported_nodes(self, cluster: Cluster, peerd: Installation) -> None:

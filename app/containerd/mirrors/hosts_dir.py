@@ -162,10 +162,15 @@ class HostsDir:
             folder = self._existing_folder(names)
             self._remove_leftovers(folder)
             outcome = self._restore(folder) if folder is not None else Outcome.NOT_INSTALLED
-            if not self.installed_folders():
-                unlink_joined_paths(self.path)
+            self._remove_unused_link()
             self._remove_if_made_by_peerd()
             return outcome
+
+    def remove_unused_link(self) -> None:
+        """Remove peerd's link to this folder, if an earlier restore had to leave it. Raises HostsDirRefused."""
+        if exists(self.path):
+            with self._reporting("peerd's link"), self._locked():
+                self._remove_unused_link()
 
     def repair_certificate(self, host: str) -> bool:
         """Replace a missing or damaged CA or key of the mirror listener at `host`, if a `hosts.toml` names that CA.
@@ -261,6 +266,11 @@ class HostsDir:
             files = self.path.glob(name.format(host="127.*"))
             hosts |= {file.name.removeprefix(prefix).removesuffix(suffix) for file in files}
         return [host for host in hosts if not self._is_named(host)]
+
+    def _remove_unused_link(self) -> None:
+        """Remove the link of `joined_path` once no file has peerd. In the chart's main container, it is read-only."""
+        if not self.installed_folders() and not os.statvfs(self.path.parent).f_flag & os.ST_RDONLY:
+            unlink_joined_paths(self.path)
 
     def _remove_if_made_by_peerd(self) -> None:
         """Remove the folder if peerd has created it, and it has nothing else."""

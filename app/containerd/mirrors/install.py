@@ -141,6 +141,7 @@ def restore_mirrors(settings: Settings, folder: HostsDir | None = None) -> list[
     `folder` is one of the `former_folders`, or None for the current folder. Blocks. Raises HostsDirRefused.
     """
     folder = folder or mirror_folder(settings)
+    folder.remove_unused_link()
     if settings.hosts:
         names = [one.name for one in mirrored_registries(settings, folder)]
         results = [_result_of(name, partial(folder.restore, RegistryName(name))) for name in names]

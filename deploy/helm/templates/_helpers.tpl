@@ -540,8 +540,10 @@ Empty ones are omitted.
 {{- end }}
 
 {{/*
-The fields of every pod that decide where it runs, given `peerd` of the values. The node selector `peerd: "off"` is the emergency switch
+The fields of every pod that decide where it runs, given `peerd` of the values. The node selector `peerd: "off"` turns peerd off
 (docs/emergencies.md). It applies only to pods with `hasSwitch`, so that the safety net and the uninstall still work.
+
+Never set `nodeName`. It is the emergency switch, which outlasts upgrades and rollbacks only because no release has that field.
 */}}
 {{- define "peerd.scheduling" }}
 {{- with .image.pullSecrets }}
@@ -567,6 +569,22 @@ priorityClassName: {{ . | quote }}
 
 {{- define "peerd.isOff" -}}
 {{- if eq (get (.nodeSelector | default dict) "peerd") "off" }}true{{ end -}}
+{{- end }}
+
+{{/*
+Whether a patch has added `peerd: "off"` to the node selector of a DaemonSet that is applied on the server, as by Helm 4. The server treats a node
+selector as one value, so an upgrade has to repeat the patch, or it would conflict with it. Helm 3 merges the two by itself.
+*/}}
+{{- define "peerd.isSelectorPatchedOff" -}}
+{{- $running := lookup "apps/v1" "DaemonSet" (include "peerd.namespace" .) (include "peerd.fullname" .) -}}
+{{- $isApplied := false -}}
+{{- $isPatched := false -}}
+{{- range dig "metadata" "managedFields" list $running -}}
+{{- $fields := dig "fieldsV1" "f:spec" "f:template" "f:spec" dict . -}}
+{{- if and (eq .operation "Apply") (hasKey $fields "f:containers") }}{{ $isApplied = true }}{{ end -}}
+{{- if and (eq .operation "Update") (hasKey $fields "f:nodeSelector") }}{{ $isPatched = true }}{{ end -}}
+{{- end -}}
+{{- if and $isApplied $isPatched }}{{ include "peerd.isOff" $running.spec.template.spec }}{{ end -}}
 {{- end }}
 
 {{- define "peerd.selectorWithoutSwitch" -}}

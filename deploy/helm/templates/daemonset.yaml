@@ -1,6 +1,7 @@
 {{- include "peerd.checkPorts" . }}
 {{- include "peerd.checkPodHosts" . }}
 {{- $p := .Values.peerd }}
+{{- if include "peerd.isSelectorPatchedOff" . }}{{ $_ := set $p "nodeSelector" (merge (dict "peerd" "off") ($p.nodeSelector | default dict)) }}{{ end }}
 apiVersion: apps/v1
 kind: DaemonSet
 metadata:
@@ -161,6 +162,21 @@ spec:
         {{- end }}
       env:
         {{- include "peerd.uniqueVariables" (concat (include "peerd.serveEnv" . | fromYamlArray) $extraEnv) | nindent 8 }}
+      {{- if $writesMirrors }}
+      # containerd reports the error of its first host, so a refused connection to peerd would hide the cause of each failed pull.
+      lifecycle:
+        preStop:
+          exec:
+            command:
+              - python3
+              - -m
+              - app.cli.when_off
+              - {{ include "peerd.fullname" . | quote }}
+              - --
+              - env
+              - --unset=PEERD_HOSTS
+              {{- include "peerd.restoreCommand" $containerd | nindent 14 }}
+      {{- end }}
       # The pod is ready as soon as this returns. There is no readiness probe: no Service depends on it, and it would fail, with a
       # warning event, whenever a pod ends.
       startupProbe:

@@ -13,7 +13,7 @@ metadata:
   {{- end }}
 {{- end }}
 ---
-# To report events on its own pod, and to read that pod's uid.
+# To report events on its own pod, to read that pod's uid, and to see whether peerd is turned off.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:
@@ -27,6 +27,10 @@ rules:
     verbs: [create, patch]
   - apiGroups: [""]
     resources: [pods]
+    verbs: [get]
+  - apiGroups: [apps]
+    resources: [daemonsets]
+    resourceNames: [{{ include "peerd.fullname" . | quote }}]
     verbs: [get]
 ---
 apiVersion: rbac.authorization.k8s.io/v1
