@@ -1,5 +1,7 @@
 """Decides where containerd is asked to log in: at peerd, or at the server that the registry names (decision 0023)."""
 
+import socket
+
 from fastapi import Request
 
 from app.content.pull_token import PullToken
@@ -17,8 +19,8 @@ REGISTRY = "peerd.registry"
 def is_local(request: Request) -> bool:
     """Return whether the request comes from a local client over loopback, so that a password stays on the node.
 
-    Both the client's address and the `Host` header must be loopback, because a remote request that passes a proxy or a
-    NAT can have a loopback address in one of the two. A pod's request is never local.
+    Both the connection and the `Host` header must be loopback, because a remote request that passes a proxy or a NAT
+    can have a loopback address in one of the two. A pod's request is never local.
     """
     if request.client is None or node_of(request).access.requester is Requester.POD:
         return False
@@ -26,8 +28,29 @@ def is_local(request: Request) -> bool:
         host, port = split_host_port(request.headers.get("Host", ""))
     except ValueError:
         return False
-    ends = host, request.client.host.removeprefix("::ffff:")
-    return (port is None or port.isdecimal()) and all(Address(one, 0).is_loopback for one in ends)
+    if not _is_loopback(host) or not (port is None or port.isdecimal()):
+        return False
+    client = request.client.host
+    # A rule that masquerades all outgoing traffic replaces a loopback source with one of the node's other addresses.
+    return _is_loopback(client) or (_is_loopback(request.scope["server"][0]) and _is_own_address(client))
+
+
+def _is_loopback(host: str) -> bool:
+    return Address(host.removeprefix("::ffff:"), 0).is_loopback
+
+
+def _is_own_address(host: str) -> bool:
+    """Return whether this node has the IP address `host`.
+
+    The kernel chooses an address as the source for itself only if the address is local. Connecting a datagram socket
+    sends nothing. `bind` would be no test, because it accepts any address with `ip_nonlocal_bind`.
+    """
+    try:
+        with socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET, socket.SOCK_DGRAM) as probe:
+            probe.connect((host, 9))
+            return bool(probe.getsockname()[0] == host)
+    except OSError:
+        return False
 
 
 def can_log_in_here(request: Request) -> bool:

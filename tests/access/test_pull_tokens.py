@@ -79,7 +79,7 @@ def begin_outage(registry: Origin) -> None:
     ],
 )
 def test_both_ends_must_be_on_loopback(client: str, host: str, requester: Requester, expected: bool) -> None:
-    scope = {"type": "http", "client": (client, 1), "headers": [(b"host", host.encode())]}
+    scope = {"type": "http", "client": (client, 1), "server": ("198.18.0.2", 1), "headers": [(b"host", host.encode())]}
     assert is_local(Request({**scope, SEEN_NODE: Mock(access=Mock(requester=requester))})) is expected
 
 
