@@ -1,5 +1,9 @@
 """The command `peerd hosts`."""
 
+import os
+import stat
+from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -7,7 +11,8 @@ from click.testing import CliRunner, Result
 
 from app.cli import main
 from app.containerd.mirrors import install
-from tests.containerd.folders import two_folders, write_files
+from app.containerd.mirrors.watcher import MirrorWatcher
+from tests.containerd.folders import settings_for, snapshot, two_folders, write_files
 from tests.support.commands import completed
 from tests.support.forked import forked_peerd
 from tests.support.needs import need_root
@@ -89,6 +94,58 @@ def test_unchanged_files_on_read_only_disk(tmp_path: Path) -> None:
     program = forked_peerd()
     run = completed(["unshare", "--mount", "sh", "-c", mount, "sh", tmp_path, program], timeout=60)
     assert (run.returncode, run.stdout, run.stderr) == (0, f"docker.io: unchanged ({tmp_path})\n", "")
+
+
+@pytest.mark.system
+def test_link_in_read_only_folder_is_left_to_a_later_restore(tmp_path: Path) -> None:
+    """As in the chart, whose main container can write only to the mirror folder, and whose uninstall can write to both."""
+    need_root()
+    config = two_folders(tmp_path).containerd_config
+    before = snapshot(tmp_path)
+    peerd("install", "--hosts", "docker.io", "--containerd-config", config)
+    mount = 'mount --bind "$1/first" "$1/first" && mount --rbind "$1" "$1" && mount -o remount,bind,ro "$1"'
+    script = f'{mount} && exec "$2" hosts restore --containerd-config "$1/config.toml"'
+    run = completed(["unshare", "--mount", "sh", "-c", script, "sh", tmp_path, forked_peerd()], timeout=60)
+    assert (run.returncode, run.stdout, run.stderr) == (0, f"docker.io: restored ({tmp_path}/first)\n", "")
+    assert (tmp_path / "first:").exists()
+    peerd("restore", "--containerd-config", config)
+    assert snapshot(tmp_path) == before
+
+
+@pytest.fixture
+def _strict_umask() -> Iterator[None]:
+    before = os.umask(0o077)
+    yield
+    os.umask(before)
+
+
+def private_files(root: Path) -> set[str]:
+    """The files below `root` that other users cannot read, and the folders that they cannot open."""
+    modes = {name: mode for name, (mode, _) in snapshot(root).items()}
+    return {name for name, mode in modes.items() if ~mode & (0o005 if stat.S_ISDIR(mode) else 0o004)}
+
+
+@pytest.mark.usefixtures("_strict_umask")
+def test_all_users_can_read_all_but_the_key_whatever_the_umask(tmp_path: Path) -> None:
+    first, config = tmp_path / "etc/containerd/certs.d", tmp_path / "config.toml"
+    config.write_text(f'[plugins.cri.registry]\nconfig_path = "{first}:{tmp_path}/etc/docker/certs.d"\n')
+    with closing(MirrorWatcher(settings_for(first, "docker.io", "_default", config=config))) as node:
+        node.start()
+        assert (first.parent / "certs.d:").exists()
+        assert private_files(tmp_path) == {"config.toml", "etc/containerd/certs.d/.peerd-127.5.0.1.key"}
+
+
+@pytest.mark.parametrize("is_added_later", [False, True])
+@pytest.mark.parametrize("private", ["_default", "_default/hosts.toml"])
+def test_copy_of_private_settings_is_private(private: str, is_added_later: bool, tmp_path: Path) -> None:
+    if is_added_later:
+        peerd("install", "--hosts", "docker.io", "--hosts-dir", tmp_path)
+    write_files(tmp_path, {"_default/hosts.toml": '[host."https://cache.test".header]\nAuthorization = "made-up"\n'})
+    (tmp_path / private).chmod(0o700)
+    peerd("install", "--hosts", "docker.io", "--hosts-dir", tmp_path)
+    copies = {f"docker.io/{file.name}" for file in (tmp_path / "docker.io").iterdir() if "made-up" in file.read_text()}
+    assert len(copies) == 2
+    assert copies <= private_files(tmp_path)
 
 
 def test_show_and_restore_next_to_unreadable_files(tmp_path: Path) -> None:

@@ -52,15 +52,15 @@ from app.containerd.mirrors.lookup import (
     entries,
     entry_of,
     link_joined_path,
+    make_folder,
     settings_in,
     unlink_joined_paths,
 )
 from app.errors import PeerdError
 from app.paths import exists, is_dir, is_file
 
-_FOLDER_MODE = 0o755
 _FILE_MODE = 0o644
-_KEY_MODE = 0o600
+_PRIVATE_MODE = 0o600
 
 _UNUSED_SECONDS = 1.0
 """How long an unused CA stays. containerd may have read the `hosts.toml` that named it, and be about to read the CA."""
@@ -131,7 +131,7 @@ class HostsDir:
         """
         with self._reporting(registry.text):
             if not exists(self.path):
-                self.path.mkdir(_FOLDER_MODE, parents=True)
+                make_folder(self.path)
                 _write(self.path / MADE_BY_PEERD, "")
             with self._locked():
                 if only is not None and not only(registry):
@@ -239,7 +239,7 @@ class HostsDir:
         key = key_file(self.path, host)
         ca = ca_file(self.path, host)
         if (certificate := certificate_in(key)) is None:
-            _write(key, new_key(host), mode=_KEY_MODE)
+            _write(key, new_key(host), mode=_PRIVATE_MODE)
             if (certificate := certificate_in(key)) is None:
                 raise NoKey(f"OpenSSL cannot load the new key in {key}")
         if exists(ca) and _lossy_text(ca) == certificate:
@@ -298,9 +298,10 @@ class HostsDir:
         """
         hidden = self._hidden_settings(registry)
         new = self.path / NEW_FOLDER
-        new.mkdir(_FOLDER_MODE)
-        _write(new / Before.NO_FOLDER, hidden.text)
-        _write(new / FILE, hosts_toml.install(hidden.text, replace(mirror, ca=hidden.ca, client=hidden.client)))
+        make_folder(new)
+        text = hosts_toml.install(hidden.text, replace(mirror, ca=hidden.ca, client=hidden.client))
+        _write(new / Before.NO_FOLDER, hidden.text, mode=_mode_for(hidden))
+        _write(new / FILE, text, mode=_mode_for(hidden))
         _sync(new)
         new.rename(self.path / registry.new_folder)
         _sync(self.path)
@@ -437,14 +438,21 @@ def _install_file(folder: Path, mirror: Mirror, hidden: HostSettings | None) -> 
         certificates = own_certificates if own_certificates.ca or own_certificates.client or hidden is None else hidden
         mirror = replace(mirror, ca=certificates.ca, client=certificates.client)
     new_text = hosts_toml.install(base, mirror)
-    if is_outdated:
-        _write(folder / Before.NO_FOLDER, base)
+    if hidden is not None and is_outdated:
+        _write(folder / Before.NO_FOLDER, base, mode=_mode_for(hidden))
+        if hidden.is_private and current is not None:
+            file.chmod(_PRIVATE_MODE)
     if new_text == current:
         return Outcome.UNCHANGED
     if record is None:
         _record_original(folder, current)
-    _write(file, new_text, like=file if current is not None else None)
+    _write(file, new_text, like=file if current is not None else None, mode=_mode_for(hidden))
     return Outcome.INSTALLED
+
+
+def _mode_for(hidden: HostSettings | None) -> int:
+    """Return the mode for a new file with a copy of these settings, whose headers may contain a password."""
+    return _PRIVATE_MODE if hidden is not None and hidden.is_private else _FILE_MODE
 
 
 def _update_record(folder: Path, current: str | None) -> tuple[Before | None, str]:

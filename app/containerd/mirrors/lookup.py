@@ -18,6 +18,7 @@ no mirror. As a workaround, peerd creates a symbolic link at that path, which le
 
 import os
 import re
+import stat
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -34,6 +35,7 @@ FILE = "hosts.toml"
 DEFAULT = "_default"
 """The name of the folder that applies to all registries without their own folder."""
 
+_FOLDER_MODE = 0o755
 _PORT_IN_FOLDER = re.compile(r"(?P<host>.+)_(?P<port>[0-9]{1,5})_")
 
 
@@ -97,11 +99,13 @@ class HostSettings:
         text: the text of `hosts.toml`, without peerd's block.
         ca: files of certificate authorities.
         client: pairs of certificate and key files.
+        is_private: whether other users may not read the text.
     """
 
     text: str = ""
     ca: tuple[str, ...] = ()
     client: tuple[tuple[str, str], ...] = ()
+    is_private: bool = False
 
 
 def entry_of(registry: RegistryName, roots: Iterable[Path]) -> Path | None:
@@ -154,7 +158,8 @@ def settings_in(folder: Path, prefix: str) -> HostSettings:
     text = hosts_toml.remove(file.read_bytes().decode()) if exists(file) else ""
     try:
         found = HostSettings() if hosts_toml.has_hosts(text) else certificates_in(folder, prefix)
-        return replace(found, text=hosts_toml.rebase(text, prefix))
+        is_private = bool(text) and not (file.stat().st_mode & stat.S_IROTH and folder.stat().st_mode & stat.S_IXOTH)
+        return replace(found, text=hosts_toml.rebase(text, prefix), is_private=is_private)
     except HostsTomlRefused as error:
         raise HostsTomlRefused(f"{file}, whose settings it would hide: {error}") from error
 
@@ -174,6 +179,16 @@ def certificates_in(folder: Path, prefix: str) -> HostSettings:
     return HostSettings(ca=tuple(prefix + name for name in names if name.endswith(".crt")), client=tuple(client))
 
 
+def make_folder(path: Path) -> None:
+    """Create a folder and its parents, unless they exist. Raises OSError.
+
+    All users may read them, whatever the umask, because ctr and nerdctl read `hosts.toml` as the user that runs them.
+    """
+    for folder in reversed([one for one in (path, *path.parents) if not exists(one)]):
+        folder.mkdir(exist_ok=True)
+        folder.chmod(_FOLDER_MODE)
+
+
 def joined_path(folders: Sequence[Path]) -> Path:
     """Return the folders of `config_path` joined by colons. containerd's transfer service treats this as one path."""
     return Path(":".join(map(str, folders)))
@@ -187,7 +202,7 @@ def link_joined_path(folder: Path, later: Sequence[Path]) -> None:
     """
     path = joined_path([folder, *later])
     if later and not os.path.lexists(path):
-        path.parent.mkdir(parents=True, exist_ok=True)
+        make_folder(path.parent)
         path.symlink_to(_target(folder, path))
 
 

@@ -27,6 +27,7 @@ class ManagedList:
         self._file = folder / MANAGED_LIST
         temporary = folder / NEW_MANAGED_LIST
         temporary.write_text(_encoded(registries))
+        temporary.chmod(0o644)  # Like the other files, whatever the umask.
         self._descriptor = os.open(temporary, os.O_RDONLY | os.O_CLOEXEC)
         temporary.rename(self._file)
 
