@@ -2,8 +2,9 @@
 
 import ssl
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 from functools import partial
+from http.client import HTTPSConnection
 from pathlib import Path
 
 import pytest
@@ -52,6 +53,16 @@ def is_pulled_through_peerd(fleet: Fleet, seed: str) -> bool:
 def test_pull_goes_through_the_mirror_listener(fleet: Fleet) -> None:
     assert "127.0.0.1" not in (fleet.machines[0].mirrors / REGISTRY_NAME / "hosts.toml").read_text()
     assert is_pulled_through_peerd(fleet, "usual")
+
+
+def test_mirror_listener_accepts_tls_1_2(fleet: Fleet) -> None:
+    [machine] = fleet.machines
+    context = ssl.create_default_context(cafile=ca_file(machine.mirrors, HOST))
+    context.maximum_version = ssl.TLSVersion.TLSv1_2
+    with closing(HTTPSConnection(HOST, PORT, context=context, timeout=60)) as connection:
+        machine.host.inside(connection.connect)
+        connection.request("GET", "/v2/")
+        assert connection.getresponse().status == 200
 
 
 def test_other_program_at_the_address_gets_no_request(fleet: Fleet, tmp_path: Path) -> None:

@@ -52,7 +52,7 @@ def certificate_in(key: Path) -> str | None:
 
 def _server_context(key: Path) -> ssl.SSLContext:
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    context.minimum_version = ssl.TLSVersion.TLSv1_3
+    context.minimum_version = ssl.TLSVersion.TLSv1_2  # Some FIPS builds of containerd have no newer version.
     context.load_cert_chain(key, password="")  # Without a password, OpenSSL might ask on the terminal.
     return context
 
