@@ -9,7 +9,7 @@ cache=${XDG_CACHE_HOME:-$HOME/.cache}/peerd-tests
 packages() {
     case $1 in
         containerd)
-            version=v2.4.3
+            version=v2.4.4
             module=github.com/containerd/containerd/v2/cmd
             echo "$module/containerd@$version $module/ctr@$version $module/containerd-shim-runc-v2@$version"
             ;;

@@ -136,6 +136,7 @@ _OLDER = "io.containerd.grpc.v1.cri"
 _NEWEST = "io.containerd.cri.v1.images"
 _PLUGINS = (_OLDEST, _OLDER, _NEWEST)
 _CONTENT_PLUGIN = "io.containerd.content.v1.content"
+_TRANSFER_PLUGIN = "io.containerd.transfer.v1.local"
 _GRPC_PLUGIN = "io.containerd.server.v1.grpc"  # Replaces the section `grpc` in version 4.
 # Settings that containerd 2 moves from the older section of the CRI plugin, and from `containerd` in it
 # (`migrateConfig`).
@@ -279,7 +280,7 @@ def read_config(
         tls=() if is_modern and folders else tls,
         passwords=tuple(host for host in configs if any(_table(_table(configs, host), "auth").values())),
         ignored=tuple(ignored),
-        flushes_layers=bool(images.get("image_pull_with_sync_fs")),
+        flushes_layers=_flushes_layers(documents, images, running),
         drop_ins=_drop_ins(path, documents[0]) if is_modern else None,
         is_joined=len(folders) > 1 and _uses_transfer_service(images, running),
         imports=tuple(imports),
@@ -297,6 +298,16 @@ def _folders_in(config_path: object) -> tuple[Path, ...]:
 
 def _uses_transfer_service(images: dict[str, Any], running: ContainerdVersion | None) -> bool:
     return running is not None and running >= _HAS_TRANSFERS and not _pulls_without_transfer_service(images)
+
+
+def _flushes_layers(documents: list[dict[str, Any]], images: dict[str, Any], running: ContainerdVersion | None) -> bool:
+    """Return whether the kubelet's pulls sync each layer. The setting depends on the service that pulls.
+
+    Releases without the transfer service's `sync_fs` ignore it. For those, peerd syncs more than containerd does.
+    """
+    if not _uses_transfer_service(images, running):
+        return bool(images.get("image_pull_with_sync_fs"))
+    return bool(_merged(_table(_table(one, "plugins"), _TRANSFER_PLUGIN) for one in documents).get("sync_fs"))
 
 
 def find_content_dir(path: Path, socket: Path, running: ContainerdVersion | None) -> Path | None:

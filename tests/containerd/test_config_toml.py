@@ -210,7 +210,7 @@ def test_finding_names_the_import_that_decides(version: str, setting: str, tmp_p
 
 @pytest.mark.parametrize("main", ["version = 3\n", None], ids=["no imports", "no config.toml"])
 @pytest.mark.parametrize(
-    ("version", "is_read"), [("2.3.8", False), ("2.3.9", True), ("2.4.0", False), ("2.4.3", False), ("2.5.0", True)]
+    ("version", "is_read"), [("2.3.8", False), ("2.3.9", True), ("2.4.0", False), ("2.4.3", False), ("2.4.4", True)]
 )
 def test_default_imports(
     main: str | None, version: str, is_read: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
@@ -222,6 +222,34 @@ def test_default_imports(
     assert (read_config(path, running).config_path == (Path("/etc/b"),)) is is_read
     path.write_text("version = 3\nimports = []\n")
     assert read_config(path, running).config_path == DEFAULT_MIRROR_FOLDERS
+
+
+TRANSFERS_SYNC = '[plugins."io.containerd.transfer.v1.local"]\nsync_fs = true\n'
+
+
+@pytest.mark.parametrize(
+    ("version", "main", "imported", "expected"),
+    [
+        pytest.param("2.4.4", TRANSFERS_SYNC, "", True, id="transfer service"),
+        pytest.param("2.4.4", "", TRANSFERS_SYNC, True, id="in an import"),
+        pytest.param("2.4.4", TRANSFERS_SYNC, TRANSFERS_SYNC.replace("true", "false"), False, id="the import wins"),
+        pytest.param("2.4.4", f'[plugins."{IMAGES_PLUGIN}"]\nuse_local_image_pull = true', TRANSFERS_SYNC, False),
+        pytest.param("2.4.4", f'[plugins."{IMAGES_PLUGIN}"]\nimage_pull_with_sync_fs = true', "", True),
+        pytest.param("2.0.15", TRANSFERS_SYNC, "", False, id="no pulls by the transfer service"),
+    ],
+)
+def test_layers_are_flushed(version: str, main: str, imported: str, expected: bool, tmp_path: Path) -> None:
+    files = {"config.toml": f'version = 3\nimports = ["b.toml"]\n{main}', "b.toml": f"version = 3\n{imported}"}
+    assert read_config(write_files(tmp_path, files), ContainerdVersion.parse(version)).flushes_layers is expected
+
+
+@pytest.mark.system
+def test_containerd_2_has_the_setting_that_flushes_layers(tmp_path: Path) -> None:
+    programs, path = containerd_2(), write_files(tmp_path, {"config.toml": "version = 3\n"})
+    defaults = dump_config(programs.containerd, path).stdout
+    for text, expected in ((defaults, False), (defaults.replace(" sync_fs = false", " sync_fs = true"), True)):
+        path.write_text(text)
+        assert read_config(path, programs.release).flushes_layers is expected
 
 
 @pytest.mark.system
