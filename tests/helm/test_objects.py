@@ -128,7 +128,8 @@ class TestPod:
         (service,) = (one for one in documents if one["metadata"]["name"].endswith("-port-reservation"))
         reserved = {(one["nodePort"], one["protocol"]) for one in service["spec"]["ports"]}
         assert reserved == {(port, "UDP") for port in ports if 30000 <= port <= 32767}
-        assert "selector" not in service["spec"]
+        selector = service["spec"]["selector"]
+        assert not any(selector.items() <= pod["metadata"]["labels"].items() for _, pod in pod_templates(documents))
         assert service["metadata"]["labels"]["service.kubernetes.io/service-proxy-name"] == "none"
 
     @pytest.mark.parametrize("value", ["peerd.addresses.http=127.0.0.1:29999", "peerd.skipPortReservation=true"])

@@ -27,6 +27,9 @@ metadata:
     service.kubernetes.io/service-proxy-name: none
 spec:
   type: NodePort
+  # No pod has this label. Gatekeeper's policy for unique selectors rejects a Service without one, if any other Service has none either.
+  selector:
+    app: {{ include "peerd.fullname" . }}-port-reservation
   ports:
     {{- range $port, $name := $names }}
     - name: {{ kebabcase $name }}
