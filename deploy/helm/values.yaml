@@ -164,8 +164,6 @@ peerd:
     caConfigMap: ""
     # --tag-ttl: reuse a tag's digest for this time, although the tag may have moved. Empty: each pull asks the registry.
     tagTTL: ""
-    # --trust-peer-tags. true: peers resolve URLs and branches for this node, and with tagTTL also tags; see docs/security.md.
-    trustPeerTags: null
     # --mirror-timeout
     mirrorTimeout: ""
     # --cluster-upstream-limit: bytes per second for all nodes together, e.g. 100MiB

@@ -79,12 +79,12 @@ class HelmRelease:
         """The names of peerd's pods."""
         return {pod["metadata"]["name"] for pod in self.objects("pods", "--selector=app=peerd")}
 
-    def install(self, *options: str) -> CompletedProcess[str]:
-        return self.helm("install", "peerd", CHART, f"--set=peerd.namespace.k8s={self.namespace}", *options)
+    def install(self, *options: str, chart: Path = CHART) -> CompletedProcess[str]:
+        return self.helm("install", "peerd", chart, f"--set=peerd.namespace.k8s={self.namespace}", *options)
 
-    def install_and_start(self, *options: str) -> None:
+    def install_and_start(self, *options: str, chart: Path = CHART) -> None:
         """Install the chart, and report its pod as ready."""
-        run = self.install(*options)
+        run = self.install(*options, chart=chart)
         assert run.returncode == 0, run.stderr
         (pod,) = wait_until(self.pods, "peerd has a pod", seconds=_STEP_SECONDS)
         self._set_status(pod, {"phase": "Running", "conditions": [{"type": "Ready", "status": "True"}]})

@@ -1,15 +1,17 @@
 """What Kubernetes' own API server makes of the chart: its port reservation, and upgrades that it would refuse."""
 
+import re
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
 from tests.docs.markdown import Page
-from tests.helm.chart import CHART, Document, helm_program
+from tests.helm.chart import CHART, Document, environment, helm_program
 from tests.helm.real_cluster import CHECK, HelmRelease, running_control_plane
 from tests.kubernetes.kube_apiserver import KubeApiserver
 from tests.support.conda_programs import conda_folder
+from tests.support.releases import RELEASES
 from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.system, pytest.mark.timeout(600)]
@@ -157,6 +159,19 @@ class TestUpgradeCheck:
             assert "exceeded quota: company" in printed
         succeeded, printed = release.upgrade("--set=peerd.resources.requests.memory=0.2Gi")
         assert succeeded, printed
+
+
+@WITH_EACH_HELM
+def test_reused_values_that_trust_peer_tags_stop_no_pod(release: HelmRelease) -> None:
+    release.install_and_start(chart=RELEASES["0.8.0"].tree / "deploy/helm")
+    before = release.objects("daemonsets")
+    succeeded, printed = release.upgrade()
+    assert not succeeded
+    assert release.objects("daemonsets") == before
+    (advice,) = re.findall(r"pass (--set \S+)", printed)
+    succeeded, printed = release.upgrade(*advice.split())
+    assert succeeded, printed
+    assert "PEERD_TRUST_PEER_TAGS" not in environment(release.objects("daemonsets"))
 
 
 def test_server_accepts_variables_that_replace_the_charts(release: HelmRelease) -> None:

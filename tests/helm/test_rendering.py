@@ -187,7 +187,7 @@ def test_helm_lint() -> None:
 def test_default_values_reuse_no_tag_and_no_access_check(rendered: Rendered) -> None:
     names = {one["name"] for one in serve_of(rendered("defaults"))["env"]}
     assert "PEERD_CACHE_DIR" in names
-    assert names.isdisjoint({"PEERD_TAG_TTL", "PEERD_CONSENT_TTL", "PEERD_TRUST_PEER_TAGS"})
+    assert names.isdisjoint({"PEERD_TAG_TTL", "PEERD_CONSENT_TTL"})
 
 
 def test_settings_of_default_values(rendered: Rendered, tmp_path: Path) -> None:
@@ -235,7 +235,7 @@ def test_settings_from_values(rendered: Rendered, tmp_path: Path) -> None:
     assert settings.share_filter.pattern == r"^ghcr\.io/"
     assert (settings.upload_limit, settings.max_uploads, settings.drain_timeout) == (50 * 2**20, 8, 90.0)
     assert (settings.download_limit, settings.cluster_upstream_limit) == (200 * 2**20, 100 * 2**20)
-    assert (str(settings.cache_min_free), settings.trust_peer_tags) == ("25%", True)
+    assert str(settings.cache_min_free) == "25%"
     assert settings.pod_hosts == ("data.example.com", "*.cdn.example.com:443")
     assert [str(one) for one in settings.hub_allow] == ["10.244.0.0/16", "2001:db8::/32"]
 

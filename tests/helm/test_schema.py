@@ -9,7 +9,7 @@ import pytest
 import yaml
 
 from app import __version__
-from tests.helm.chart import CHART, SCHEMA, VALUES, environment, helm, refusal
+from tests.helm.chart import CHART, SCHEMA, VALUES, Values, environment, helm, refusal, render, serve_of
 from tests.support import yaml_texts
 
 
@@ -72,6 +72,32 @@ from tests.support import yaml_texts
 )
 def test_invalid_values(value: str, message: str) -> None:
     assert message in refusal(None, "--set", value)
+
+
+TRUST = "PEERD_TRUST_PEER_TAGS"
+
+
+@pytest.mark.parametrize(
+    ("values", "advice"),
+    [
+        ({"upstream": {"trustPeerTags": True}}, "--set peerd.upstream.trustPeerTags=null"),
+        ({"extraArgs": ["--trust-peer-tags"]}, "remove --trust-peer-tags from peerd.extraArgs"),
+        ({"extraEnv": [{"name": TRUST, "value": "1"}]}, f"remove {TRUST} from peerd.extraEnv"),
+        ({"extraEnv": [{"name": TRUST, "valueFrom": {"configMapKeyRef": {"name": "a", "key": "b"}}}]}, TRUST),
+    ],
+)
+def test_trusting_peer_tags_is_refused(values: Values, advice: str) -> None:
+    assert advice in refusal({"peerd": values})
+
+
+@pytest.mark.parametrize(("value", "variable"), [(False, "False"), (None, None)])
+def test_not_trusting_peer_tags_is_accepted(value: bool | None, variable: str | None) -> None:
+    values = {
+        "upstream": {"trustPeerTags": value},
+        "extraArgs": ["--no-trust-peer-tags", "--no-prefetch"],
+        "extraEnv": [{"name": TRUST, "value": variable}],
+    }
+    assert serve_of(render({"peerd": values}))["args"] == ["serve", "--no-prefetch"]
 
 
 @pytest.mark.parametrize("enabled", [True, False])

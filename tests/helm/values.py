@@ -93,7 +93,6 @@ MATRIX: dict[str, dict[str, Any]] = {
                 "denyUnlisted": True,
                 "caConfigMap": "upstream-ca",
                 "tagTTL": "1m",
-                "trustPeerTags": True,
                 "mirrorTimeout": "2s",
                 "clusterLimit": "100MiB",
                 "airGapped": True,

@@ -107,6 +107,24 @@ app.kubernetes.io/managed-by: {{ .Release.Service }}
 {{- end -}}
 {{- end }}
 
+{{/* Fails if the values turn on --trust-peer-tags, which no longer exists. `--reuse-values` can carry it over from an earlier chart. */}}
+{{- define "peerd.checkTrustPeerTags" -}}
+{{- $p := .Values.peerd -}}
+{{- $fixes := list -}}
+{{- if $p.upstream.trustPeerTags -}}
+{{- $value := printf "%s.upstream.trustPeerTags" (include "peerd.valuesPath" . | replace "/" ".") -}}
+{{- $fixes = append $fixes (printf "remove %s from your values, or pass --set %s=null if you reuse values" $value $value) -}}
+{{- end -}}
+{{- if has "--trust-peer-tags" ($p.extraArgs | default list) -}}
+{{- $fixes = append $fixes "remove --trust-peer-tags from peerd.extraArgs" -}}
+{{- end -}}
+{{- range $p.extraEnv -}}
+{{- $isFalse := and (not .valueFrom) (has (.value | default "" | lower) (list "" "0" "f" "false" "n" "no" "off")) -}}
+{{- if and (eq .name "PEERD_TRUST_PEER_TAGS") (not $isFalse) }}{{ $fixes = append $fixes "remove PEERD_TRUST_PEER_TAGS from peerd.extraEnv" }}{{ end -}}
+{{- end -}}
+{{- if $fixes }}{{ fail (printf "peerd no longer trusts the tags of peers, and each node asks the registry itself: %s" (join "; " $fixes)) }}{{ end -}}
+{{- end }}
+
 {{/* A list, or a text separated by spaces, as such a text. */}}
 {{- define "peerd.words" -}}
 {{- if kindIs "slice" . }}{{ join " " . }}{{ else }}{{ regexReplaceAll "\\s+" (. | default "" | trim) " " }}{{ end -}}
@@ -471,7 +489,6 @@ Empty ones are omitted.
   "PEERD_KEEP_GRACE" $p.keepGrace
   "PEERD_DEFAULT_REGISTRY" $p.upstream.defaultRegistry
   "PEERD_TAG_TTL" $p.upstream.tagTTL
-  "PEERD_TRUST_PEER_TAGS" $p.upstream.trustPeerTags
   "PEERD_PULL_THROUGH" $p.upstream.pullThrough
   "PEERD_UPSTREAM_DENY_UNLISTED" $p.upstream.denyUnlisted
   "PEERD_AIR_GAPPED" $p.upstream.airGapped

@@ -1,5 +1,6 @@
 {{- include "peerd.checkPorts" . }}
 {{- include "peerd.checkPodHosts" . }}
+{{- include "peerd.checkTrustPeerTags" . }}
 {{- $p := .Values.peerd }}
 {{- if include "peerd.isSelectorPatchedOff" . }}{{ $_ := set $p "nodeSelector" (merge (dict "peerd" "off") ($p.nodeSelector | default dict)) }}{{ end }}
 apiVersion: apps/v1
@@ -157,7 +158,8 @@ spec:
       command: [peerd]
       args:
         - serve
-        {{- range $p.extraArgs }}
+        {{- /* peerd would reject this flag, although it asks for what peerd always does. */}}
+        {{- range without ($p.extraArgs | default list) "--no-trust-peer-tags" }}
         - {{ . | quote }}
         {{- end }}
       env:
