@@ -1,11 +1,13 @@
 """What Kubernetes' own API server makes of the chart: its port reservation, and upgrades that it would refuse."""
 
 import re
+import shlex
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
+from tests.docs.consoles import lines
 from tests.docs.markdown import Page
 from tests.helm.chart import CHART, Document, environment, helm_program
 from tests.helm.real_cluster import CHECK, HelmRelease, running_control_plane
@@ -159,6 +161,71 @@ class TestUpgradeCheck:
             assert "exceeded quota: company" in printed
         succeeded, printed = release.upgrade("--set=peerd.resources.requests.memory=0.2Gi")
         assert succeeded, printed
+
+
+class TestOffSwitch:
+    SELECTOR = """--patch={"spec": {"template": {"spec": {"nodeSelector": {"peerd": %s}}}}}"""
+
+    @staticmethod
+    def follow(release: HelmRelease, text: str) -> None:
+        """Run the manual's command that contains `text`."""
+        (command,) = (line.text for line in lines() if line.page == "docs/emergencies.md" and text in line.text)
+        release.kubectl(*shlex.split(command.removeprefix("kubectl -n peerd-ns"))).check_returncode()
+
+    @staticmethod
+    def state(release: HelmRelease) -> tuple[int, str]:
+        """The number of pods that Kubernetes wants after the last change, and their log level."""
+        (daemon_set,) = wait_until(
+            lambda: release.objects("daemonsets"),
+            "Kubernetes sees the change",
+            holds=lambda found: found[0]["status"].get("observedGeneration") == found[0]["metadata"]["generation"],
+            seconds=120,
+        )
+        return daemon_set["status"]["desiredNumberScheduled"], environment([daemon_set])["PEERD_LOG_LEVEL"]
+
+    @staticmethod
+    def upgrade(release: HelmRelease, *options: str) -> str:
+        run = release.helm("upgrade", "peerd", CHART, "--reset-then-reuse-values", *options)
+        assert run.returncode == 0, run.stderr
+        return run.stdout
+
+    @WITH_EACH_HELM
+    def test_outlasts_upgrades_and_a_rollback_to_an_earlier_release(self, release: HelmRelease) -> None:
+        release.install(chart=RELEASES["0.8.0"].tree / "deploy/helm").check_returncode()
+        self.follow(release, "peerd-is-off")
+        assert "IS TURNED OFF" in self.upgrade(release, "--set=peerd.logLevel=debug,peerd.nodeSelector.pool=a")
+        assert self.state(release) == (0, "debug")
+        release.helm("rollback", "peerd", "1").check_returncode()
+        assert self.state(release) == (0, "info")
+        self.follow(release, '"nodeName": null')
+        assert self.state(release) == (1, "info")
+        assert "IS TURNED OFF" not in self.upgrade(release, "--set=peerd.logLevel=error,peerd.nodeSelector=null")
+        assert self.state(release) == (1, "error")
+
+    def test_outlasts_forced_conflicts(self, release: HelmRelease) -> None:
+        release.install().check_returncode()
+        self.follow(release, "peerd-is-off")
+        self.upgrade(release, "--force-conflicts", "--set=peerd.logLevel=debug")
+        assert self.state(release) == (0, "debug")
+
+    @WITH_EACH_HELM
+    def test_patched_node_selector_outlasts_upgrades(self, release: HelmRelease) -> None:
+        patch = "patch", "daemonset", "peerd", "--field-manager=helm"
+        release.install().check_returncode()
+        release.kubectl(*patch, self.SELECTOR % '"off"').check_returncode()
+        for level in ("debug", "error"):
+            assert "IS TURNED OFF" in self.upgrade(release, f"--set=peerd.logLevel={level}")
+            assert self.state(release) == (0, level)
+        release.kubectl(*patch, self.SELECTOR % "null").check_returncode()
+        self.upgrade(release, "--set=peerd.logLevel=info")
+        assert self.state(release) == (1, "info")
+
+    @WITH_EACH_HELM
+    def test_value_turns_peerd_off_and_on(self, release: HelmRelease) -> None:
+        release.install("--set-string=peerd.nodeSelector.peerd=off").check_returncode()
+        assert self.state(release) == (0, "info")
+        assert "IS TURNED OFF" not in self.upgrade(release, "--set=peerd.nodeSelector.peerd=null")
+        assert self.state(release) == (1, "info")
 
 
 @WITH_EACH_HELM
