@@ -4,7 +4,7 @@ import itertools
 import json
 import os
 import sys
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from pathlib import Path
@@ -104,8 +104,8 @@ class HelmRelease:
                 log = self._run(pod)
             return upgrade.result().returncode == 0, upgrade.result().stderr + log
 
-    def _run(self, pod: Document) -> str:
-        """Run a pod's container on this machine, with the pod's service account. Return its log."""
+    def run_in(self, pod: Document, command: Sequence[str]) -> CompletedProcess[str]:
+        """Run a command on this machine, with the variables and the service account of a pod."""
         (container,) = pod["spec"]["containers"]
         token = self.kubectl("create", "token", pod["spec"]["serviceAccountName"]).stdout.strip()
         account = Account.at(
@@ -114,7 +114,11 @@ class HelmRelease:
         variables = {one["name"]: one["value"].replace("$$", "$") for one in container["env"] if "value" in one}
         prefix = account.command_prefix(pod["metadata"]["name"], **variables)
         path = f"{Path(sys.executable).parent}:{os.defpath}"
-        run = completed([*prefix, *container["command"]], env={"PATH": path}, timeout=_STEP_SECONDS)
+        return completed([*prefix, *command], env={"PATH": path}, timeout=_STEP_SECONDS)
+
+    def _run(self, pod: Document) -> str:
+        """Run a pod's container. Return its log."""
+        run = self.run_in(pod, pod["spec"]["containers"][0]["command"])
         self._set_status(pod["metadata"]["name"], {"phase": "Failed" if run.returncode else "Succeeded"})
         return run.stderr
 

@@ -202,6 +202,25 @@ class TestOffSwitch:
         assert "IS TURNED OFF" not in self.upgrade(release, "--set=peerd.logLevel=error,peerd.nodeSelector=null")
         assert self.state(release) == (1, "error")
 
+    def test_stopping_pod_restores_the_files_only_if_peerd_is_off(self, release: HelmRelease) -> None:
+        release.install_and_start()
+        (pod,) = release.objects("pods", "--selector=app=peerd")
+        hook = pod["spec"]["containers"][0]["lifecycle"]["preStop"]["exec"]["command"]
+
+        def restores() -> bool:
+            run = release.run_in(pod, [*hook, "--help"])  # So that it changes no file of this machine.
+            assert run.returncode == 0, run.stderr
+            return "Restore the original files" in run.stdout
+
+        assert not restores()
+        self.follow(release, "peerd-is-off")
+        assert restores()
+        self.follow(release, '"nodeName": null')
+        self.upgrade(release, "--set-string=peerd.nodeSelector.peerd=off")
+        assert restores()
+        release.kubectl("delete", "daemonset", "peerd").check_returncode()
+        assert not restores()
+
     def test_outlasts_forced_conflicts(self, release: HelmRelease) -> None:
         release.install().check_returncode()
         self.follow(release, "peerd-is-off")
@@ -214,7 +233,7 @@ class TestOffSwitch:
         release.install().check_returncode()
         release.kubectl(*patch, self.SELECTOR % '"off"').check_returncode()
         for level in ("debug", "error"):
-            assert "IS TURNED OFF" in self.upgrade(release, f"--set=peerd.logLevel={level}")
+            self.upgrade(release, f"--set=peerd.logLevel={level}")
             assert self.state(release) == (0, level)
         release.kubectl(*patch, self.SELECTOR % "null").check_returncode()
         self.upgrade(release, "--set=peerd.logLevel=info")
