@@ -69,10 +69,10 @@ class TestOffSwitch:
             run_on(cluster, [new, *cluster.nodes], spec(public))
             assert not peerd.pods()
             assert not new.mirror_files()
-            assert "401 Unauthorized" in error_with_wrong_secret(cluster, new, private)
+            assert ": 401 " in error_with_wrong_secret(cluster, new, private)
             error = error_with_wrong_secret(cluster, cluster.nodes[0], private)
             if can_start:
-                assert "401 Unauthorized" in error
+                assert ": 401 " in error
 
             cluster.follow(PAGE, ON)
             peerd.wait_for_rollout()
