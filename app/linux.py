@@ -5,7 +5,6 @@ take these names from here, and never from `os`.
 """
 
 import ctypes
-import errno
 import os
 
 # From the kernel's headers.

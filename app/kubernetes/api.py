@@ -131,7 +131,7 @@ class ApiServer:
         return reply.message if status >= 300 else None
 
     def is_turned_off(self, daemon_set: str) -> bool:
-        """Return whether a DaemonSet in the pod's namespace has a switch of docs/emergencies.md. False if it is gone."""
+        """Return whether a DaemonSet in the pod's namespace is turned off (docs/emergencies.md), and still exists."""
         path = f"/apis/apps/v1/namespaces/{quote(self._pod.namespace)}/daemonsets/{quote(daemon_set)}"
         status, reply = self._request("GET", path, accept=_JSON)
         if status == 404:

@@ -98,7 +98,7 @@ def test_unchanged_files_on_read_only_disk(tmp_path: Path) -> None:
 
 @pytest.mark.system
 def test_link_in_read_only_folder_is_left_to_a_later_restore(tmp_path: Path) -> None:
-    """As in the chart, whose main container can write only to the mirror folder, and whose uninstall can write to both."""
+    """The chart's main container can write only to the mirror folder. Its uninstall can also write next to it."""
     need_root()
     config = two_folders(tmp_path).containerd_config
     before = snapshot(tmp_path)

@@ -1,4 +1,4 @@
-"""A rule that masquerades all outgoing traffic also gives loopback connections the node's own address as their source."""
+"""A rule that masquerades all outgoing traffic makes the node's own address the source of loopback connections."""
 
 from collections.abc import Callable, Iterator
 from contextlib import closing
