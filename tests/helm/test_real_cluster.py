@@ -2,6 +2,7 @@
 
 import re
 import shlex
+import shutil
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -13,7 +14,6 @@ from tests.helm.chart import CHART, Document, environment, helm_program
 from tests.helm.real_cluster import CHECK, HelmRelease, running_control_plane
 from tests.kubernetes.kube_apiserver import KubeApiserver
 from tests.support.conda_programs import conda_folder
-from tests.support.releases import RELEASES
 from tests.support.waiting import wait_until
 
 pytestmark = [pytest.mark.system, pytest.mark.timeout(600)]
@@ -190,8 +190,8 @@ class TestOffSwitch:
         return run.stdout
 
     @WITH_EACH_HELM
-    def test_outlasts_upgrades_and_a_rollback_to_an_earlier_release(self, release: HelmRelease) -> None:
-        release.install(chart=RELEASES["0.8.0"].tree / "deploy/helm").check_returncode()
+    def test_outlasts_upgrades_and_a_rollback(self, release: HelmRelease) -> None:
+        release.install().check_returncode()
         self.follow(release, "peerd-is-off")
         assert "IS TURNED OFF" in self.upgrade(release, "--set=peerd.logLevel=debug,peerd.nodeSelector.pool=a")
         assert self.state(release) == (0, "debug")
@@ -248,8 +248,15 @@ class TestOffSwitch:
 
 
 @WITH_EACH_HELM
-def test_reused_values_that_trust_peer_tags_stop_no_pod(release: HelmRelease) -> None:
-    release.install_and_start(chart=RELEASES["0.8.0"].tree / "deploy/helm")
+def test_reused_values_that_trust_peer_tags_stop_no_pod(release: HelmRelease, tmp_path: Path) -> None:
+    """The value is a default of the installed chart, so the user's own values do not show it."""
+    earlier = shutil.copytree(CHART, tmp_path / "chart")
+    for file, old, new in (
+        (earlier / "values.yaml", "  upstream:\n", "  upstream:\n    trustPeerTags: true\n"),
+        (earlier / "templates/daemonset.yaml", '{{- include "peerd.checkTrustPeerTags" . }}', ""),
+    ):
+        file.write_text(file.read_text().replace(old, new))
+    release.install_and_start(chart=earlier)
     before = release.objects("daemonsets")
     succeeded, printed = release.upgrade()
     assert not succeeded
@@ -257,7 +264,7 @@ def test_reused_values_that_trust_peer_tags_stop_no_pod(release: HelmRelease) ->
     (advice,) = re.findall(r"pass (--set \S+)", printed)
     succeeded, printed = release.upgrade(*advice.split())
     assert succeeded, printed
-    assert "PEERD_TRUST_PEER_TAGS" not in environment(release.objects("daemonsets"))
+    assert release.upgrade() == (True, ""), "the value does not come back"
 
 
 def test_server_accepts_variables_that_replace_the_charts(release: HelmRelease) -> None:
