@@ -4,7 +4,7 @@ import asyncio
 import socket
 import threading
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
 
 Address = tuple[str, int]
 OnBytes = Callable[[bytes], None]
@@ -32,7 +32,7 @@ def slow_line(
         writer.transport.abort()
 
     async def serve() -> None:
-        async with await asyncio.start_server(relay, sock=listener):
+        with closing(await asyncio.start_server(relay, sock=listener)):  # `async with` would wait for idle clients.
             await is_over.wait()
 
     def run() -> None:
