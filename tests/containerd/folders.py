@@ -62,8 +62,12 @@ def two_folders(tmp_path: Path, *names: str) -> Settings:
 
 
 def dump_config(binary: str, path: Path) -> subprocess.CompletedProcess[str]:
-    """The settings that containerd reads from a file. It runs in /, like a service."""
-    command = [binary, "--config", path, "config", "dump"]
+    """The settings that containerd reads from a file. It runs in /, like a service.
+
+    Only its default file may be missing, and only if no option names that file.
+    """
+    option = [] if path == Path("/etc/containerd/config.toml") else ["--config", path]
+    command = [binary, *option, "config", "dump"]
     return completed(command, timeout=30, cwd="/")
 
 

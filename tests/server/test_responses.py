@@ -9,6 +9,7 @@ import weakref
 
 import pytest
 
+from app import linux
 from app.server.messages import REASON, BodyBrokenOff
 from tests.server.responding import CLOSE, REQUEST, Serve, app_sending, begin, on_all_listeners, respond
 from tests.server.serving import send_file
@@ -198,7 +199,7 @@ async def test_slow_disk_does_not_delay_other_requests(served, file, monkeypatch
     async def app(scope, receive, send):
         await app_sending([b"b" if is_reading.is_set() else (fd, 0, 1)], 1)(scope, receive, send)
 
-    monkeypatch.setattr(os, "preadv", only_on_disk)
+    monkeypatch.setattr(linux, "read_without_waiting", only_on_disk)
     monkeypatch.setattr(os, "pread", slow_pread)
     async with served(app) as address:
         slow = asyncio.create_task(served.exchange(address, CLOSE))
