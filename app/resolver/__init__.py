@@ -35,8 +35,8 @@ set. Otherwise this node asks upstream itself, and passes errors on to the clien
 result.
 
 The resolution is also stored and advertised to peers for use in outages, unless it may be valid only for this client.
-If responses arrive out of order, the response to the later request wins. A client gets a tag's digest only when this node
-has its manifest.
+If responses arrive out of order, the response to the later request wins. A client gets a tag's digest only when this
+node has its manifest.
 
 Find: which key and size?
 -------------------------
