@@ -38,6 +38,8 @@ from app.response_date import ResponseDate
 log = logging.getLogger(__name__)
 
 
+OWN_CHALLENGE = 'Bearer realm="peerd"'
+
 PUBLIC_SECONDS = 3600.0
 """With `--consent upstream`, public content is served in an outage for this long after its last access check, or for
 `--consent-ttl` if that is longer."""
@@ -106,7 +108,7 @@ class Fallbacks:
         if (
             challenge := _challenge(request, [self.facts.of(request.scope), *(one.facts for one in consulted)])
         ) is not None:
-            error: Fallback[ContentVersion[T]] = Fallback(partial(_ask_for_login, challenge), silent_seconds)
+            error: Fallback[ContentVersion[T]] = Fallback(partial(ask_for_login, challenge), silent_seconds)
         elif request.timeout_seconds is not None:
             error = Fallback(_fail, request.timeout_seconds)
         else:
@@ -141,13 +143,20 @@ class Fallbacks:
         return await self.may_read(request, identity, ContentVersion[Any](key, None))
 
     async def is_for_strangers(self, request: AccessRequest[Any], key: ContentKey) -> bool:
-        """Return whether only anonymous clients have got a digest, in a repository that shows this client others."""
+        """Return whether only strangers have got a public digest, in a repository that may show this client others.
+
+        An anonymous client may be any member that has yet to log in.
+        """
         known = await self._consult(request, key)
-        if not known.facts.shown(known.content, PUBLIC) or known.facts.shown(known.content, SOME_CREDENTIAL):
+        shown = partial(known.facts.shown, known.content)
+        if not (known.facts.allows(PUBLIC) and shown(PUBLIC)) or shown(SOME_CREDENTIAL):
             return False
+        if request.client == ANONYMOUS:
+            own = self.facts.of(request.scope)
+            return own.has_members or bool(self.facts.peers.knowing(request.scope, SOME_CREDENTIAL))
         client = await self.facts.principals(request, request.client)
         await self.facts.add_verdicts(request, key, client, known)
-        return known.facts.allows(PUBLIC) and known.facts.is_member(client.presented)
+        return known.facts.is_member(client.presented)
 
     async def was_granted(self, request: AccessRequest[Any], identity: Identity) -> bool:
         """Return whether the facts would allow an identity to read a digest, if 404s for it are ignored."""
@@ -243,12 +252,13 @@ def _challenge(request: AccessRequest[Any], known: Iterable[Facts]) -> str | Non
         return 'Basic realm="peerd"'
     can_log_in = not isinstance(request.location, FileAtUrl) and request.location.can_log_in
     is_login_known = any(one.principal != PUBLIC or not one.is_grant for one in verdicts)
-    return 'Bearer realm="peerd"' if can_log_in and is_login_known else None
+    return OWN_CHALLENGE if can_log_in and is_login_known else None
 
 
 async def _fail(reason: PeerdError) -> NoReturn:
     raise reason
 
 
-async def _ask_for_login(challenge: str, reason: PeerdError) -> NoReturn:
+async def ask_for_login(challenge: str, reason: PeerdError) -> NoReturn:
+    """Raise the 401 with which a fallback asks for the client's credential, in upstream's place."""
     raise UpstreamDenied(f"{reason}, and the content needs a credential", status=401, challenge=challenge)

@@ -13,6 +13,7 @@ from functools import partial
 from typing import Any
 
 from app.access.checks.authorizer import with_node_credential
+from app.access.checks.fallbacks import OWN_CHALLENGE, ask_for_login
 from app.access.checks.lookups import AtRegistry
 from app.access.checks.requests import Requests, in_repository
 from app.access.outages import MANIFEST_SECONDS, Fallback, NoUsableResponse, OutageDetector, Waiter
@@ -192,11 +193,16 @@ class Tags:
         is_kept = kept is not None and kept.was_named
         if not (staleness.is_last_resort or is_kept):
             return None
-        if (known := await (self._newest(tag, kept) if kept else self._answer_for(tag))) is None:
+        if (known := await (self._newest(tag, kept) if kept else self._last_known(tag))) is None:
             is_imported = tag.requester is Requester.NODE and await self._manifests.is_imported(tag)
             return Denied.IMPORT if is_imported else None
+        is_for_strangers = kept is None and await self._is_for_strangers(tag, known)
+        if is_for_strangers and not tag.can_log_in:
+            return None
 
         async def serve(reason: PeerdError) -> ResolvedTag:
+            if is_for_strangers:
+                await ask_for_login(OWN_CHALLENGE, reason)
             return ResolvedTag(known, reason)
 
         # Other clients need a real outage, because after a 429 the node's runtime may still get the current tag with
@@ -210,13 +216,12 @@ class Tags:
     async def _last_known(self, tag: ManifestInRegistry) -> Resolution | None:
         return await self._manifests.last_known(tag, partial(self._is_here, tag))
 
-    async def _answer_for(self, tag: ManifestInRegistry) -> Resolution | None:
-        """Return the tag's last known version, unless the registry may have another image for this client."""
-        known = await self._last_known(tag)
-        if known is None or known.digest is None or tag.authorization is None:
-            return known
+    async def _is_for_strangers(self, tag: ManifestInRegistry, known: Resolution) -> bool:
+        """Return whether the registry may have another image under a tag for this client, or for its pull secret."""
+        if known.digest is None or not (tag.authorization or tag.can_log_in):
+            return False
         request, lookup = self._requests.manifest(by_digest(tag, known.digest))
-        return None if await self._authorizer.fallbacks.is_for_strangers(request, lookup.key) else known
+        return await self._authorizer.fallbacks.is_for_strangers(request, lookup.key)
 
     async def _newest(self, tag: ManifestInRegistry, kept_tag: KeptTag) -> Resolution:
         """Return the version to serve for a kept tag in an outage: the kept version, or a newer available one."""

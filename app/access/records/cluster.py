@@ -239,8 +239,8 @@ class ClusterFacts:
         was_refused = is_denied(Knowledge(content=content, facts=known, of_parent=of_parent), client)
         host = self.local.host_id(request.location.host) if request.digest_version is not None else ""
         viewers = list(client.current)
-        if request.is_in_registry and identity != ANONYMOUS:
-            is_member = outcome is Outcome.MEMBER or known.is_member(client.presented)
+        is_member = outcome is Outcome.MEMBER or known.is_member(client.presented)
+        if request.is_in_registry and (needed_credential or is_member):
             viewers = [SOME_CREDENTIAL, *(() if is_member and not was_refused else viewers)]
         facts: list[Fact] = [Verdict(one, outcome, date, client.user) for one in client.current]
         facts += [Contains(content, one, date, version.size, host) for one in viewers]

@@ -10,6 +10,7 @@ from app.access.rules.facts import (
     ALLOWING,
     DENYING,
     KEPT_AS_PUBLIC,
+    SOME_CREDENTIAL,
     THIS_NODE,
     Contains,
     Fact,
@@ -230,6 +231,9 @@ class FactStore:
                 self._claims[name].remove(scope)
                 if not self._claims[name]:
                     del self._claims[name]
+            if old[-1] != new[-1]:
+                is_shown = new[-1] or self._scopes[scope].has_members
+                (self._listener.advertise if is_shown else self._listener.withdraw)(keys_of(scope, SOME_CREDENTIAL))
         elif new[1] and name != THIS_NODE and scope != UNKNOWN_SCOPE:
             self._denials[scope, name] = None
         else:
@@ -265,15 +269,14 @@ def _subject(fact: Fact) -> tuple[bool, str]:
 def _state(known: Facts, subject: tuple[bool, str]) -> tuple[bool, ...]:
     """Return whether to advertise a content or principal, and what else is derived from its facts.
 
-    For content, that is whether it was refused. For a principal, it is whether it is denied, refused, known at all, and
-    rejected at the login.
+    For content, that is whether it was refused, and shown to a member. For a principal, it is whether it is denied,
+    refused, known at all, and rejected at the login.
     """
     is_content, name = subject
     if is_content:
         facts = known.about(name)
-        return any(isinstance(one, Contains) and one.host for one in facts), any(
-            isinstance(one, Verdict) for one in facts
-        )
+        is_contained = any(isinstance(one, Contains) and one.host for one in facts)
+        return is_contained, any(isinstance(one, Verdict) for one in facts), bool(known.shown(name, SOME_CREDENTIAL))
     is_refused = known.date(name, (Outcome.REFUSED, Outcome.MISSING)) > known.date(name, ALLOWING)
     is_rejected = known.denies(name) and any(map(is_about_login, known.verdicts(name)))
     return known.allows(name), known.denies(name), is_refused, bool(known.verdicts(name)), is_rejected

@@ -235,6 +235,11 @@ class Facts:
         return self.date(principal, MEMBERSHIP) > self.date(principal, DENYING) and not self.denies(principal)
 
     @property
+    def has_members(self) -> bool:
+        """Whether a registry has shown some content of the scope to a credential that it may hide from others."""
+        return any(isinstance(one, Contains) and one.shown_to == SOME_CREDENTIAL for one in self)
+
+    @property
     def is_private(self) -> bool:
         """Whether some of the scope's content needs a credential, as far as is known."""
         return self.denies(PUBLIC) or any(one.outcome is Outcome.MEMBER for one in self.all_verdicts())

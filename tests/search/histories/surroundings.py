@@ -5,6 +5,7 @@ All else is the product's own code, from the routes for clients to the protocol 
 
 import asyncio
 import errno
+import logging
 import os
 import pkgutil
 import sys
@@ -278,6 +279,7 @@ class RegistryClient(ControlClient):
         is_download = method == "GET" and headers.get("Range") != "bytes=0-0"
         credential = hop.authorization or headers.get(TOKEN_HEADER)
         reply = upstream.answer(str(hop.url), credential, node, is_download=is_download)
+        logging.getLogger(__name__).info("  %s %s with %s: %d", method, hop.url, credential, reply.status)
         if reply.status == 200 and "Range" in headers and reply.body != PAGE_BYTES:
             first, last = map(int, headers["Range"].removeprefix("bytes=").split("-"))
             last = min(last, len(reply.body) - 1)

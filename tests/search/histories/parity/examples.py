@@ -152,6 +152,15 @@ EXAMPLES = {
         _step("read", ALL, None, f"{GROUP}:1", GROUP, "local"),
         _start("a", None, f"{GROUP}:1"),
     ),
+    **{
+        f"stranger-has-pulled-the-tag-after-a-member{ending}": _history(
+            _start("a", "ann", f"{GROUP}:1", 4),
+            _start("b", stranger, f"{GROUP}:1", 4),
+            nodes="abcd",
+            asks_few=True,
+        )
+        for stranger, ending in ((None, ""), ("eve", "-with-a-secret"))
+    },
     "listed-registry-claims-a-private-layer": _history(
         _start("a", "alice", PRIVATE, 4),
         _step("start_forged", "b", TEAM_HOST, PRIVATE, then=4),

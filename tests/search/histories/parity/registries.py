@@ -39,6 +39,10 @@ def secret_of(user: str) -> str:
     return "Basic " + base64.b64encode(f"{name}:{user}-0".encode()).decode()
 
 
+def _not_found() -> Reply:
+    return Reply(404, {"Content-Type": "application/json"})
+
+
 @dataclass(frozen=True)
 class Rights:
     """What a login has given. A token keeps them until it expires, whatever happens to its user."""
@@ -197,7 +201,7 @@ class Registries(Upstream):
             return self._challenge(repository), None, ""
         if not rights.is_allowed:
             is_hidden = self.refusal == 404 and (self.has_tokens or rights.user is not None)
-            return Reply(404) if is_hidden else self._challenge(repository, "insufficient_scope"), rights, reference
+            return _not_found() if is_hidden else self._challenge(repository, "insufficient_scope"), rights, reference
         reply, digest = self._content(repository, reference, rights, node)
         return reply, rights, digest
 
@@ -240,4 +244,4 @@ class Registries(Upstream):
                 data = made("noise", len(image.parts[digest])) if digest in image.foreign else image.parts[digest]
                 media_type = image.media_types.get(digest, "application/octet-stream")
                 return Reply(200, {"Content-Type": media_type, "Docker-Content-Digest": digest}, data), digest
-        return Reply(404), digest
+        return _not_found(), digest
