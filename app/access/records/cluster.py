@@ -40,8 +40,8 @@ from app.content.requester import Requester
 from app.resolver.fingerprints import Fingerprints
 
 RENEWAL_MS = 1000
-"""How much newer a repeated authorization must be to be recorded again, unless it ends a refusal. Otherwise each layer
-of a pull would cause a write, and an exchange with the keepers."""
+"""How much newer a repeated authorization must be to be recorded again, unless it ends a refusal or begins a pull.
+Otherwise each layer of a pull would cause a write, and an exchange with the keepers."""
 
 VOUCHED_MAX = 16_384
 """For how many digests a node remembers that the cluster's copy may be served for a host."""
@@ -249,7 +249,8 @@ class ClusterFacts:
         if outcome is Outcome.MEMBER:  # For a public image, a registry may ignore the password.
             self._record_accepted(client, date)
         is_news = identity != ANONYMOUS or was_refused or request.location.requester is Requester.POD
-        if self._store.add(scope, facts if was_refused else _without_renewals(known, facts)) and is_news:
+        is_renewed = was_refused or request.begins_pull  # A denial from just before may still be on its way here.
+        if self._store.add(scope, facts if is_renewed else _without_renewals(known, facts)) and is_news:
             self.replication.note_news(scope)
 
     def _record_accepted(self, client: Principals, date: int) -> None:

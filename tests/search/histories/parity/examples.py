@@ -74,6 +74,13 @@ EXAMPLES = {
     "another-node-has-seen-the-denial": _history(
         _start("a", "alice", PRIVATE, 4), _step("revoke", "alice"), _start("b", "alice", PRIVATE)
     ),
+    "access-returns-before-its-denial-has-spread": _history(
+        *(_start(node, "ann", f"{RED}:all") for node in "bc"),
+        _step("start_pods_around", "b", "ann", f"{RED}:all", 0.0, "revoke", "ann"),
+        _step("grant", "ann"),
+        _start("c", "ann", f"{RED}:all"),
+        nodes="abcd",
+    ),
     "node-is-away-during-a-denial": _history(
         _start("a", "alice", PRIVATE),
         _step("stop", "a", then=5),

@@ -67,8 +67,8 @@ class Parity:
         self._local_names: dict[tuple[Machine, str], set[Version]] = {}
         self._leaks: dict[tuple[str, str], int] = {}
         """By scope and digest: how many answers upstream had given when a node found the leak in its cache."""
-        self._deletions: set[Answered] = set()
-        """The 404s for a tag to a pod that had got it."""
+        self._heard: set[Answered] = set()
+        """The answers about a tag that pods have got: its image, or a 404 for a secret that had it."""
         self._kept_for_all: dict[Version, Machine] = {}
         """The images that were ready for everybody when their repository was closed, each with a keeper."""
         self._returned_at = -math.inf
@@ -123,6 +123,8 @@ class Parity:
         elif got is not None:
             self._check_service(visit, pull, began, what)
             self._started.append(_Started(visit.machine, visit.user, got, visit.answers, time.monotonic()))
+            own = (one for one in self._upstream.answers[visit.answers :] if one.node == visit.machine.name)
+            self._heard |= {one for one in own if (one.status, one.reference) == (200, got.id)}
         else:
             for digest in pull.from_node[1:]:
                 self.check_part(visit, scope, digest, began)
@@ -139,7 +141,7 @@ class Parity:
         had = (one for one in self._started if one.user == visit.user and one.image.id in named)
         if any(one.at + AFTERMATH_SECONDS < time.monotonic() and self._is_accepted(one) for one in had):
             own = (one for one in self._upstream.answers[visit.answers :] if one.user == visit.user and one.is_allowed)
-            self._deletions |= {one for one in own if (one.path, one.status) == (tag_path(tag), 404)}
+            self._heard |= {one for one in own if (one.path, one.status) == (tag_path(tag), 404)}
 
     def _is_kept_and_closed(self, visit: Visit, pull: Pull, got: Version | None, what: str) -> bool:
         """Whether a pull has got an image that stays public. Raises if an anonymous one has not."""
@@ -230,7 +232,7 @@ class Parity:
         spread = [
             number
             for number, one in enumerate(heard)
-            if (one.status == 200 or one in self._deletions)
+            if one in self._heard
             and upstream.sent_at[one] < began - REACH_SECONDS
             and machines[one.node].process
             and one.number >= machines[one.node].answers_before
