@@ -21,7 +21,9 @@ EXAMPLES = {
 }
 
 REMOVED = {
-    f"routes and parameters: {method} /v2/{{name}}/manifests/{{reference}}, header Prefer" for method in ("get", "head")
+    "commands and options: peerd serve --trust-peer-tags",
+    "commands and options: peerd serve --no-trust-peer-tags",
+    "Helm values: peerd.upstream.trustPeerTags",
 }
 """The names that were removed on purpose since the last release. Each has an upgrade step in the changelog."""
 

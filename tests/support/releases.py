@@ -74,6 +74,7 @@ RELEASES = {
         Release("0.6.0", "5a40d01bb7ed740fa1e54d4b9decaaf765b396bf"),
         Release("0.7.0", "e7e1691dc22a5837912ac5c9775870a5e60eefd8"),
         Release("0.8.0", "b80e030cadc16f7466b40ae6f0b3005b0f77d553"),
+        Release("0.9.0", "12b029d1dffeb99fbba086c027f5fa955c582316"),
     )
 }
 """The oldest first. docs/development/releasing.md says when to add one."""
