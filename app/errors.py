@@ -131,12 +131,16 @@ class UpstreamDenied(UpstreamError):
     Attributes:
         status: upstream's own status.
         challenge: its `WWW-Authenticate`, if any.
+        redirected_to: the other registry that has denied the request, if a redirect has led there.
     """
 
-    def __init__(self, message: str, *, status: int, challenge: str | None = None) -> None:
+    def __init__(
+        self, message: str, *, status: int, challenge: str | None = None, redirected_to: str | None = None
+    ) -> None:
         super().__init__(message)
         self.status = status
         self.challenge = challenge
+        self.redirected_to = redirected_to
 
 
 class UpstreamBlocked(UpstreamDenied):

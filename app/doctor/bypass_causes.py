@@ -116,6 +116,9 @@ def of_error(registry: str, error: PeerdError, hosts: Sequence[MirroredRegistry]
     if isinstance(error, UpstreamBlocked):
         why = "a firewall or a CDN of the registry answers 403 to this node"
         return BypassCause(why, "have this node's address unblocked, or reach the registry through a proxy")
+    if isinstance(error, UpstreamDenied) and (target := error.redirected_to):
+        why = f"the registry redirects to {target}, which wants a login, and peerd sends a password to no other host"
+        return BypassCause(why, f"name these images by {target} in your pods, and list that registry in --hosts")
     if isinstance(error, UpstreamDenied):
         return REFUSED
     if isinstance(error, UpstreamUnresolved):

@@ -538,7 +538,9 @@ class Registries:
             # A token server has denied the login, which applies to the whole repository. So report 401, although
             # ghcr.io responds with 403 for private repositories.
             kind = LoginDenied if type(error) is UpstreamDenied else type(error)
-            raise kind(str(error), status=401, challenge=_challenge(scope, log_in)) from error
+            raise kind(
+                str(error), status=401, challenge=_challenge(scope, log_in), redirected_to=log_in.redirected_to
+            ) from error
         if response.status not in (401, 403):
             return hop, response
         may_be_blocked = response.status == 403 and not await self._needs_headers(scope)
@@ -548,7 +550,9 @@ class Registries:
         text = failure_text(response, f"{scope.url.origin}/{scope.repository}")
         is_login = response.status == 401 and Credential.from_basic(hop.authorization) and not token_server(response)
         kind = LoginDenied if is_login else UpstreamDenied
-        raise kind(text, status=response.status, challenge=_challenge(scope, log_in))
+        raise kind(
+            text, status=response.status, challenge=_challenge(scope, log_in), redirected_to=log_in.redirected_to
+        )
 
     async def _needs_headers(self, scope: LoginScope) -> bool:
         """Return whether the registry's `hosts.toml` has headers for any host, or could not be read in time.

@@ -72,6 +72,7 @@ def test_snapshotter_explains_a_bypass_until_it_reads_through_the_node() -> None
         (UpstreamDenied("secret", status=401), "imagePullSecrets"),
         (UpstreamUnresolved("secret", host="r.test"), "DNS"),
         (UpstreamDown("secret"), "cannot reach"),
+        (UpstreamDenied("secret", status=401, redirected_to="other.test"), "redirects to other.test"),
         (Unobtainable("secret"), "--mirror-timeout"),
     ],
 )

@@ -148,6 +148,15 @@ async def test_login_at_redirect_target(open_source, config_with, challenge: str
 PULL = f"/v2/a/blobs/{blob('').digest}"
 
 
+async def test_denial_names_the_registry_behind_a_redirect_which_gets_no_secret(open_source) -> None:
+    target = Registry("Basic", accepts={basic("pod")})
+    async with upstream(target) as store, upstream(always(response(307, Location=f"{store.url}{PULL}"))) as vendor:
+        source = await open_source(configured(vendor.port))
+        with pytest.raises(UpstreamDenied) as denial:
+            await source.stat(blob("example.local", authorization=basic("pod")))
+        assert (denial.value.redirected_to, {one.authorization for one in store.asked}) == (store.netloc, {None})
+
+
 @pytest.mark.parametrize(
     ("kind", "path", "logs_in"),
     [

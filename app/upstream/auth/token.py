@@ -449,6 +449,7 @@ class LogIns:
 
     Attributes:
         challenge: the first `WWW-Authenticate` that the first host has sent; None if it has sent none.
+        redirected_to: the name of another registry that has asked for a login after a redirect, or None.
     """
 
     def __init__(
@@ -462,6 +463,7 @@ class LogIns:
         self._offered: dict[Origin, Sequence[Challenge]] = {}  # The latest challenges of each host.
         self._attempts: dict[Origin, int] = {}
         self.challenge: str | None = None
+        self.redirected_to: str | None = None
 
     async def __call__(self, hop: Hop, denial: UpstreamResponse) -> str | None:
         """Log in after `denial`, and return the `Authorization` to send next; None if there is nothing more to try.
@@ -471,6 +473,8 @@ class LogIns:
         origin = hop.url.origin
         if origin == self._first:
             self.challenge = self.challenge or denial.headers.get("WWW-Authenticate")
+        elif _PULL.fullmatch(hop.url.target):
+            self.redirected_to = hop.url.netloc
         scope = self._scope if origin == self._first else self._redirected(hop.url)
         # A 403 after a login has no challenge, but another credential may have the missing permission. So reuse the
         # host's earlier challenges. If a remembered password is denied, look for another password: ECR responds with
