@@ -100,11 +100,11 @@ class Refusals:
         return True
 
     async def stays_public(self, request: AccessRequest[Any], key: ContentKey | None, error: PeerdError) -> bool:
-        """Return whether a client gets a kept image despite a denial, because the image was public when it was kept.
+        """Return whether a client gets a kept image despite a denial or 404, because it was public when it was kept.
 
         Registries respond with 401 for a deleted repository. While the image is still there, a wrong secret must fail.
         """
-        if key is None or isinstance(error, LoginWanted) or outcome_of(error) is not Outcome.DENIED:
+        if key is None or isinstance(error, LoginWanted) or outcome_of(error) is Outcome.REFUSED:
             return False
         is_gone = request.client == ANONYMOUS or self.kept.is_deleted(key, request.scope)
         return is_gone and await self.fallbacks.is_kept_as_public(request, key)

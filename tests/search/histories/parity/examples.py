@@ -118,6 +118,10 @@ EXAMPLES = {
         _step("push", MISTAKE, then=32),
         _start("b", None, MISTAKE),
     ),
+    "vendor-hides-a-kept-repository": replace(
+        _history(_step("list", ALL, MISTAKE, None, 1, then=9), _step("make_private", FREE), _start("a", None, MISTAKE)),
+        refusal=404,
+    ),
     "hub-and-redirects-claim-a-private-layer": _history(_start("a", "alice", PRIVATE, 4), _step("claim", ALL, PRIVATE)),
     "locked-account-sends-its-password": _history(
         _start("a", "alice", PRIVATE, 4),

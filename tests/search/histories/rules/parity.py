@@ -218,7 +218,8 @@ class Parity:
         if image not in (*upstream.pushed.get(tag, ()), upstream.for_strangers.get(tag)):
             raise Violation(11, f"{what}, to which the registry has never given that name")
         seen = {one.reference for one in self._namings(tag) if one.user == visit.user}
-        if image is upstream.for_strangers.get(tag) and seen and image.id not in seen:
+        is_member = upstream.rights_of(visit.user, image.repository).is_member
+        if image is upstream.for_strangers.get(tag) and is_member and seen and image.id not in seen:
             raise Violation(11, f"{what}, which is the image for anonymous clients, and not this secret's")
         newest = self._newest_answers(tag, began)
         is_newest = any((one.status, one.reference) == (200, image.id) for one in newest)
@@ -308,7 +309,7 @@ class Parity:
         verdicts = answers if by_secret else anonymous if is_public else []
         is_rejected = any(one.status == 401 for one in self._upstream.answers_to(started.user, ""))
         are_good = all(one.status == 200 or (one.is_allowed and not one.is_by_digest) for one in verdicts)
-        return bool(verdicts) and are_good and not is_rejected
+        return any((one.status, one.reference) == (200, image.id) for one in verdicts) and are_good and not is_rejected
 
     # Single requests
 
