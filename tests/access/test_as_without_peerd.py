@@ -141,6 +141,75 @@ def test_blocked_manifest_of_an_allowed_index_is_not_served(node: LocalNode, hub
     assert pull.get(MANIFEST_PATH) is None
 
 
+def test_blocked_manifest_of_a_public_index_is_not_served(node: LocalNode, hub: TokenRegistry) -> None:
+    hub.push("open/app", OLD)
+    assert Pull(node, "open/app").image() == OLD
+    node.restart()
+    hub.push("open/app", NEW)
+    hub.origin.at(f"/v2/open/app/{MANIFEST_PATH}", always(response(412)))
+
+    assert (pull := Pull(node, "open/app")).image() == NEW
+    assert pull.get(MANIFEST_PATH) is None
+
+
+def test_incomplete_newest_image_fails_instead_of_starting_an_earlier_one(node: LocalNode, hub: TokenRegistry) -> None:
+    assert Pull(node, "red/app", ALICE).image() == OLD
+    hub.push("red/app", NEW)
+    assert Pull(node, "red/app", ALICE).ask("manifests/v1", "HEAD").status == 200
+    hub.is_down = True
+    assert Pull(node, "red/app", ALICE).image() is None
+
+
+@pytest.mark.parametrize(("secret", "expected"), [(ALICE, None), (BOB, OLD)], ids=["it had the tag", "it had not"])
+def test_404_for_a_tag_counts_in_an_outage_only_from_a_secret_that_had_it(
+    node: LocalNode, hub: TokenRegistry, secret: str, expected: Image | None
+) -> None:
+    assert Pull(node, "red/app", ALICE).image() == OLD
+    hub.rights[BOB].add("red/app")
+    hub.untag("red/app")
+    assert Pull(node, "red/app", secret).image() is None
+    hub.is_down = True
+    for _ in range(2):
+        assert [Pull(node, "red/app", ALICE).image(one) for one in ("v1", DIGEST)] == [expected, OLD]
+        node.restart()
+
+
+@pytest.mark.parametrize(("repository", "secret"), [("open/app", None), ("red/app", ALICE)])
+@pytest.mark.parametrize("is_closed", [False, True], ids=["a missing tag", "a closed repository"])
+def test_denial_of_an_unknown_name_ends_access_only_if_a_known_image_is_denied_too(
+    node: LocalNode, hub: TokenRegistry, repository: str, secret: str | None, is_closed: bool
+) -> None:
+    hub.push(repository, OLD)
+    assert Pull(node, repository, secret).image() == OLD
+    hub.missing = 403
+    hub.untag(repository, "typo")
+    if is_closed:
+        hub.public.clear()
+        hub.rights[ALICE].clear()
+    assert Pull(node, repository, secret).image("typo") is None
+    hub.is_down = True
+    assert Pull(node, repository, secret).image() == (None if is_closed else OLD)
+
+
+@pytest.mark.parametrize("is_deleted", [True, False], ids=["a deleted account", "only one repository"])
+def test_rejected_password_is_denied_in_all_repositories_until_it_is_accepted(
+    node: LocalNode, hub: TokenRegistry, is_deleted: bool
+) -> None:
+    hub.push("red/other", NEW)
+    hub.rights[ALICE].add("red/other")
+    assert [Pull(node, one, ALICE).image() for one in ("red/app", "red/other")] == [OLD, NEW]
+    hub.rights = {} if is_deleted else {ALICE: {"red/other"}}
+    assert Pull(node, "red/app", ALICE).image() is None
+    node.restart()
+    hub.is_down = True
+    assert Pull(node, "red/other", ALICE).image() == (None if is_deleted else NEW)
+
+    hub.is_down, hub.rights = False, {ALICE: {"red/app", "red/other"}}
+    assert Pull(node, "red/app", ALICE).image() == OLD
+    hub.is_down = True
+    assert Pull(node, "red/other", ALICE).image() == NEW
+
+
 def test_removed_member_gets_only_the_public_image_of_its_repository(node: LocalNode, hub: TokenRegistry) -> None:
     hub.public.add("red/app")
     hub.push("red/app", NEW, is_hidden=True)

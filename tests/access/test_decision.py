@@ -2,7 +2,16 @@
 
 import pytest
 
-from app.access.rules.decision import Allowed, Decision, Denied, Knowledge, Principals, decide, outcome_of
+from app.access.rules.decision import (
+    Allowed,
+    Decision,
+    Denied,
+    Knowledge,
+    Principals,
+    decide,
+    is_unanswered,
+    outcome_of,
+)
 from app.access.rules.facts import (
     IMPORTER,
     PUBLIC,
@@ -16,7 +25,7 @@ from app.access.rules.facts import (
     Outcome,
     Verdict,
 )
-from app.errors import ContentUnknown, PeerdError, SourceLied, UpstreamDenied
+from app.errors import ContentUnknown, PeerdError, SourceLied, UpstreamDenied, UpstreamUnavailable, UpstreamUntrusted
 
 ALLOWED, MEMBER, VOUCHED, DENIED, HIDDEN, REFUSED, MISSING = Outcome
 ANYBODY, ALICE, BOB = map(Principals, (PUBLIC, "alice", "bob"))
@@ -167,3 +176,16 @@ def test_keepers_overrule_only_an_anonymous_404_for_a_file(
         for fact in (Verdict(one, ALLOWED, 2), Contains("layer", one, 2), Verdict(one, outcome, date))
     ]
     assert readers(*facts, is_ready=is_ready) == expected
+
+
+@pytest.mark.parametrize(
+    ("error", "expected"),
+    [
+        pytest.param(UpstreamUntrusted("an unknown CA"), False, id="containerd may trust it"),
+        pytest.param(UpstreamUntrusted("expired", has_expired=True), True, id="no client trusts it"),
+        pytest.param(UpstreamUnavailable("429"), True, id="a rate limit"),
+        pytest.param(ContentUnknown("404"), False, id="the registry's own word"),
+    ],
+)
+def test_facts_decide_only_without_a_response(error: PeerdError, expected: bool) -> None:
+    assert is_unanswered(error) is expected

@@ -13,7 +13,7 @@ import pytest
 
 from app.access.records.local import PUBLIC_MS, LocalFacts
 from app.access.records.peers import Question
-from app.access.records.store import FactStore, keys_of, now_ms
+from app.access.records.store import RETRY_SECONDS, FactStore, keys_of, now_ms
 from app.access.repositories import Repositories
 from app.access.rules.facts import (
     PASSWORDS_MAX,
@@ -175,6 +175,17 @@ def test_denial_ends_for_good_only_if_the_disk_takes_the_news(start: Start) -> N
     assert start().of(SCOPE).allows(ALICE)
 
 
+async def test_facts_that_a_full_disk_has_refused_are_saved_later(start: Start) -> None:
+    syncing = asyncio.create_task((store := start()).sync())
+    with full_disk():
+        store.add(SCOPE, [GRANT])
+        await asyncio.sleep(1)
+    assert not start().of(SCOPE)
+    await asyncio.sleep(2 * RETRY_SECONDS)
+    assert start().of(SCOPE).allows(ALICE)
+    assert syncing.cancel()
+
+
 def test_damage_to_any_byte_of_a_denial_does_not_bring_back_the_grant(start: Start, folder: Path) -> None:
     start().add(SCOPE, [GRANT])
     start().add(OTHER_SCOPE, [Verdict(BOB, Outcome.MEMBER, 1)])
@@ -236,6 +247,18 @@ async def test_outdated_lines_are_deleted(start: Start, folder: Path) -> None:
             store.add(SCOPE, [Verdict(ALICE, Outcome.MEMBER, date)])
     assert (len(list(folder.iterdir())), lines_in(folder)) == (1, 2)
     assert set(start().of(SCOPE)) == {SHOWN, Verdict(ALICE, Outcome.MEMBER, 100)}
+
+
+@pytest.mark.parametrize(("is_listed", "is_trimmed"), [(False, False), (True, True)])
+async def test_facts_are_not_unused_before_containerd_has_listed_its_images(
+    tmp_path: Path, is_listed: bool, is_trimmed: bool
+) -> None:
+    store = FactStore(unopened_cache(tmp_path), lambda: ((), ()) if is_listed else None, limit=LIMIT)
+    async with tidying(store):
+        store.add(SCOPE, [GRANT])
+        for number in range(2 * LIMIT):
+            store.add(Name.of_scope(f"{HOST}/newer/{number}"), [Verdict(BOB, Outcome.MEMBER, 2)])
+    assert (not store.of(SCOPE)) is is_trimmed
 
 
 async def test_denial_during_the_tidying_is_not_lost(start: Start) -> None:

@@ -23,6 +23,7 @@ class TokenRegistry:
         public: the repositories that all clients may read.
         locked: the secrets whose logins get a 429.
         is_down: whether all requests get a 503.
+        missing: the status for a tag or digest that does not exist. Artifactory's is 403.
     """
 
     origin: Origin
@@ -31,6 +32,7 @@ class TokenRegistry:
     public: set[str] = field(default_factory=set)
     locked: set[str] = field(default_factory=set)
     is_down: bool = False
+    missing: int = 404
     _tokens: dict[str, tuple[str | None, set[str]]] = field(default_factory=dict)
     _content: dict[tuple[str, bool], bytes] = field(default_factory=dict)
 
@@ -47,6 +49,11 @@ class TokenRegistry:
         for path, data in {"manifests/v1": image.manifest, **image.by_digest}.items():
             self._content[f"/v2/{repository}/{path}", is_hidden] = data
             self.origin.at(f"/v2/{repository}/{path}", self._respond)
+
+    def untag(self, repository: str, tag: str = "v1") -> None:
+        """Let a tag be missing."""
+        self._content.pop((f"/v2/{repository}/manifests/{tag}", False), None)
+        self.origin.at(f"/v2/{repository}/manifests/{tag}", self._respond)
 
     async def _log_in(self, asked: Asked, wire: Wire) -> None:
         secret = asked.authorization
@@ -70,7 +77,7 @@ class TokenRegistry:
             challenge = f'Bearer realm="{self.origin.url}/token",scope="repository:{repository}:pull"'
             await wire.send(response(401, WWW_Authenticate=challenge))
         elif (data := hidden or self._content.get((asked.target, False))) is None:
-            await wire.send(response(404))
+            await wire.send(response(self.missing, Content_Type="application/json"))
         elif "/manifests/" in asked.target:
             await file(data, Content_Type=MANIFEST, Docker_Content_Digest=made.digest_of(data))(asked, wire)
         else:

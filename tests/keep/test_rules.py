@@ -3,7 +3,7 @@
 import pytest
 
 from app import keep
-from app.errors import UpstreamUnavailable
+from app.errors import UpstreamDenied, UpstreamDown, UpstreamUnavailable
 from app.keep.rules import (
     CopyState,
     Deleted,
@@ -13,6 +13,7 @@ from app.keep.rules import (
     SeenVersion,
     may_give_up,
     next_step,
+    refusal_after,
     version_to_keep,
 )
 
@@ -55,3 +56,12 @@ def test_giving_up(
         for one in (False, True)
     ]
     assert found == [alone, with_successor]
+
+
+def test_denial_and_its_time_outlast_a_later_outage() -> None:
+    denial = refusal_after(LookupFailed(UpstreamDenied("401", status=401)), None, now=0.0)
+    assert denial is not None
+    assert denial.startswith("401, since 1970-01-01")
+    for later in (Outage(), LookupFailed(UpstreamDown("503"))):
+        assert refusal_after(later, denial, now=3600.0) == denial
+    assert refusal_after(Resolved(SeenVersion("v1", 0.0)), denial, now=3600.0) is None
