@@ -9,11 +9,9 @@ import pytest
 from tests.containerd.fleet import REGISTRY_NAME, Machine, running_fleet
 from tests.containerd.kubelet import pull_image
 from tests.releases.nodes import install, upgrade, wait_until_joined
-from tests.support.forked import forked_peerd
-from tests.support.nodes import end_node
-from tests.support.oci import build_image, image_of, random_layer
+from tests.support.oci import image_of, random_layer
 from tests.support.registry import AUTHORIZATION, PASSWORD, USER
-from tests.support.releases import LAST_RELEASE, write_command
+from tests.support.releases import LAST_RELEASE
 
 pytestmark = pytest.mark.system
 
@@ -25,7 +23,6 @@ def pull(machine: Machine, name: str) -> None:
 
 
 def test_each_node_pulls_what_the_other_has_pulled(tmp_path: Path) -> None:
-    """Nodes of different versions share no grants, so preparing may fail. That must not disturb the pull."""
     command = install(tmp_path / "peerd", LAST_RELEASE)
     with running_fleet(tmp_path, 2, "--prepare", f"{REGISTRY_NAME}/app", with_password=True, peerd=command) as fleet:
         for machine in fleet.machines:
@@ -68,24 +65,3 @@ def test_upgraded_nodes_serve_the_base_that_the_other_has_skipped(tmp_path: Path
         for target, node in targets.items():
             ask = partial(node.ask, f"{target}?ns={REGISTRY_NAME}", headers={"Authorization": AUTHORIZATION})
             node.program.wait_until(lambda ask=ask: ask().status == 200, "serving the base")
-
-
-def test_copy_of_an_imported_image_stays_open(tmp_path: Path) -> None:
-    """The importing node is gone, so only the record of the upgraded node shows that it is open."""
-    command, image = install(tmp_path / "peerd", LAST_RELEASE), build_image(seed="imported")
-    target = f"/v2/imported/blobs/{image.layers[0]}?ns={REGISTRY_NAME}"
-    with running_fleet(tmp_path, 2, peerd=command) as fleet:
-        importing, other = fleet.machines
-        fleet.registry.program.end()
-        importing.containerd.import_image(image.save(tmp_path / "image.tar", f"{REGISTRY_NAME}/imported:1"))
-        other.node.program.wait_until(lambda: other.node.ask(target).status == 200, "serving the imported layer")
-        end_node(importing.node)
-
-        upgrade(other.node, command)
-        assert other.node.ask(target).status == 404, "an import stays on its node, unless the cluster is air-gapped"
-
-        end_node(other.node)
-        write_command(command, "env", "PEERD_AIR_GAPPED=true", forked_peerd())
-        other.node.program.start_again()
-
-        assert other.node.ask(target).body == image.blobs[image.layers[0]]

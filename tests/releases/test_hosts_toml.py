@@ -105,15 +105,11 @@ def test_no_pull_fails(
             program.end()
             program = successor
 
-            assert ("https://127.5.0.1:61000" in file.read_text()) == (release is THIS_TREE)
-            assert ("http://127.0.0.1:5000" in file.read_text()) == (release is LAST_RELEASE)
+            assert "https://127.5.0.1:61000" in file.read_text()
             wait_until_served(machine, program, wait_for_pull)
 
         output_of([install(command, restoring), "hosts", "restore", *folder])
         program.end()
         wait_for_pull()
         assert file.read_text() == original
-        unused = [".peerd-127.5.0.1.key", "peerd-127.5.0.1.pem"] if restoring is LAST_RELEASE else []
-        assert sorted(path.name for path in machine.mirrors.rglob("*")) == sorted(
-            [*unused, "hosts.toml", REGISTRY_NAME]
-        )
+        assert sorted(path.name for path in machine.mirrors.rglob("*")) == sorted(["hosts.toml", REGISTRY_NAME])

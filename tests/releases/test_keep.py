@@ -63,26 +63,25 @@ def test_copies_are_placed_counted_and_served_after_their_deletion(tmp_path: Pat
     options = [*write_list(tmp_path / "peerd.yaml", entries), *QUICK, "--registry", f"reg.test={origin.url}"]
     with running_releases(tmp_path, [LAST_RELEASE, THIS_TREE], *options, each=LABELS) as nodes:
 
-        def check_deleted(*served: Sequence[Repository]) -> None:
+        def check_deleted() -> None:
             for node in nodes:
                 node.program.wait_until(
                     lambda one=node: all(goal["only_in_cluster"] for goal in goals(one).values()), "noticing deletions"
                 )
             wait_until_kept(nodes, copies, once.size)
-            for node, some in zip(nodes, served, strict=True):
-                for repository in some:
+            for node in nodes:
+                for repository in repositories:
                     node.program.wait_until(partial(is_served, repository, node), f"serving {repository.image}")
 
         wait_until_kept(nodes, copies, once.size)
         for repository in repositories:
             repository.trouble = NOT_FOUND
-        # Nodes of different versions share no grants, so each serves only its own copies.
-        check_deleted([everywhere, twice, selected[0]], [everywhere, twice, once, selected[1]])
+        check_deleted()
 
         nodes[0].upgrade()
 
         wait_until_joined(nodes)
-        check_deleted(repositories, repositories)
+        check_deleted()
 
 
 def is_served(repository: Repository, node: Node) -> bool:

@@ -9,11 +9,14 @@ from pathlib import Path
 import pytest
 
 from app.cache.layout import Layout
-from tests.keep.lists import wait
+from tests.keep.lists import QUICK, wait, write_list
 from tests.migrations.scenario import LEAKED, Scenario, assert_serves, served_by
 from tests.migrations.stored import running_node
+from tests.releases.nodes import THIS_TREE, running_releases
+from tests.releases.upstream import ALL_PARTS, NOT_FOUND, OUTAGE, Repository
 from tests.support.disks import memory_disk
 from tests.support.nodes import Node
+from tests.support.origin import Origin
 from tests.support.releases import LAST_RELEASE
 
 pytestmark = pytest.mark.system
@@ -134,6 +137,24 @@ def test_what_the_release_stores_after_a_rollback_is_migrated(tmp_path: Path) ->
         wait(node, *scenario.keep_list)
         assert node.metric("peerd_kept_bytes") == kept_bytes
         assert_serves(node, scenario, {*scenario.granted, *scenario.kept})
+
+
+def test_closed_repository_and_deleted_tag_survive_a_rollback(tmp_path: Path, origin: Origin) -> None:
+    """The release must open what only this tree writes: a kept copy that stays public, and a deleted tag."""
+    kept, withdrawn = Repository(origin, "kept"), Repository(origin, "withdrawn")
+    options = [*write_list(tmp_path / "peerd.yaml", [kept.image]), *QUICK, "--registry", f"reg.test={origin.url}"]
+    with running_releases(tmp_path, [THIS_TREE], *options) as (node,):
+        wait(node, kept.image)
+        assert withdrawn.parts_for(node) == ALL_PARTS
+        kept.readers, withdrawn.trouble = set(), NOT_FOUND
+        assert (kept.parts_for(node), withdrawn.gets(node, "tag")) == (ALL_PARTS, False)
+        kept.trouble = withdrawn.trouble = OUTAGE
+
+        for release in (LAST_RELEASE, THIS_TREE):
+            node.upgrade(release)
+            node.wait_for_metric("peerd_kept_bytes", kept.size)
+            assert not withdrawn.gets(node, "tag")
+        node.program.wait_until(lambda: kept.parts_for(node) == ALL_PARTS, "serving the kept image")
 
 
 def revoke(node: Node, scenario: Scenario) -> None:

@@ -10,7 +10,7 @@ from tests.support.origin import Origin, file
 from tests.upstream.conversation import Asked, Wire, part, response
 
 UNAUTHORIZED = response(401, WWW_Authenticate='Basic realm="tests"')
-NOT_FOUND = response(404)
+NOT_FOUND = response(404, Content_Type="application/json")
 OUTAGE = response(500)
 
 ALICE, BOB = basic("alice"), basic("bob")

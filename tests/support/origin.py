@@ -12,7 +12,10 @@ from tests.upstream.conversation import Asked, Script, Upstream, Wire, part, res
 
 
 class Origin:
-    """A running server. Each script answers the requests for one path, with any query. Other paths are 404."""
+    """A running server. Each script answers the requests for one path, with any query. Other paths are 404.
+
+    Like a registry, it has `/v2/`. Otherwise its 404s would look like those of an ingress.
+    """
 
     def __init__(self, tls: ssl.SSLContext | None = None) -> None:
         self._tls = tls
@@ -60,7 +63,7 @@ class Origin:
 
     async def _answer(self, asked: Asked, wire: Wire) -> None:
         script = self._scripts.get(_path(asked))
-        await (script(asked, wire) if script else wire.send(response(404)))
+        await (script(asked, wire) if script else wire.send(response(200 if asked.target == "/v2/" else 404)))
 
     async def _serve(self) -> None:
         self._loop = asyncio.get_running_loop()
