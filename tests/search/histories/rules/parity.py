@@ -28,6 +28,9 @@ REUSE_SECONDS = 5.0
 REACH_SECONDS = 2.0
 """Until a denial has reached all nodes."""
 
+TIE_SECONDS = 0.01
+"""Answers to different nodes within this time have no order."""
+
 AFTERMATH_SECONDS = 4.0
 """Until a node has listed a new image, has asked the registry about it, and has advertised it."""
 
@@ -209,7 +212,10 @@ class Parity:
             self._world.counts["a pull was promised without the registry"] += 1
 
     def _check_name(self, visit: Visit, tag: str, image: Version, began: float, what: str) -> None:
-        """The registry must have given this tag to that image, to such a client, and last unless the tag is kept."""
+        """The registry must have given this tag to that image, to such a client, and last.
+
+        The operator can make exceptions from the last of these: the keep list, and an air gap.
+        """
         if image in self._shared_names(visit.machine, tag):
             return
         upstream = self._upstream
@@ -223,7 +229,7 @@ class Parity:
             raise Violation(11, f"{what}, which is the image for anonymous clients, and not this secret's")
         newest = self._newest_answers(tag, began)
         is_newest = any((one.status, one.reference) == (200, image.id) for one in newest)
-        if newest and not is_newest and tag not in visit.machine.listed:
+        if newest and not (is_newest or tag in visit.machine.listed or self._world.is_air_gapped):
             raise Violation(11, f"{what}, although {newest[0].node} has since heard {newest[0].status} for that tag")
 
     def _newest_answers(self, tag: str, began: float) -> list[Answered]:
@@ -231,14 +237,12 @@ class Parity:
         machines, upstream = self._world.machines, self._upstream
         heard = [one for one in upstream.answers if one.path == tag_path(tag) and one.status in (200, 404)]
         spread = [
-            number
-            for number, one in enumerate(heard)
-            if one in self._heard
-            and upstream.sent_at[one] < began - REACH_SECONDS
-            and machines[one.node].process
-            and one.number >= machines[one.node].answers_before
+            upstream.sent_at[one]
+            for one in heard
+            if one in self._heard and machines[one.node].process and one.number >= machines[one.node].answers_before
         ]
-        return heard[spread[-1] :] if spread and self._world.is_settled else []
+        newest_at = max((at for at in spread if at < began - REACH_SECONDS), default=math.inf)
+        return [one for one in heard if self._world.is_settled and upstream.sent_at[one] > newest_at - TIE_SECONDS]
 
     def _limit_of_source(self, image: Version) -> Limit | None:
         """A layer was skipped because of an import, and no running node has got it from the registry."""
