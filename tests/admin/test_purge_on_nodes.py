@@ -108,7 +108,8 @@ def test_after_a_purge_on_all_nodes_no_node_advertises_the_image(
     assert not any(digests(built.index, built.manifest, *built.blobs) & held(node) for node in nodes)
     wait_until_agreed(nodes)
     of_verdict = len(keys_of(Name.of_scope(f"{NAME}/{name}"), PUBLIC))  # The repository is still known to be public.
-    assert keys_known(nodes) == [[count + of_verdict for count in counts] for counts in keys_before]
+    of_names = 3  # Two for what the tag has resolved to, and one for the repository's last pull. None offers content.
+    assert keys_known(nodes) == [[count + of_verdict + of_names for count in counts] for counts in keys_before]
     pull(nodes[0], name, built)
     assert images.copies_of(built) >= copies + 1
 
