@@ -312,6 +312,7 @@ class OutageDetector:
         if not health.is_down(seconds):
             await asyncio.wait({asking}, timeout=began + seconds - self._clock())
             if not asking.done():
+                health = self._health(location)  # A response to another lookup may have ended the earlier record.
                 health.note_wait(waiter, seconds)
         return not asking.done() and (health.is_down(seconds) or not needs_proof)
 

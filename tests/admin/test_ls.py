@@ -11,6 +11,7 @@ from typing import Any
 
 import pytest
 
+from app.content.url_names import public_name
 from app.demo.registry import serving
 from tests.access.world import ALICE, TOKEN, World, running_world
 from tests.admin.images import MIB, NAME, GatedRegistry, image, layer
@@ -60,7 +61,7 @@ def pull(node: Node, world: World, repository: str, authorization: str | None = 
 
 def read_everything(node: Node, world: World) -> tuple[set[str], set[str]]:
     """Returns the public names, and those that only `--consent cluster` shows."""
-    files, shown = f"{world.origin.url}/files", f"{world.origin.url}/…"
+    files = f"{world.origin.url}/files"
     pull(node, world, "open/app")
     pull(node, world, "alice/app", ALICE)
     get(node, f"/blobs/{files}/open")
@@ -68,8 +69,8 @@ def read_everything(node: Node, world: World) -> tuple[set[str], set[str]]:
     get(node, f"/blobs/{files}/signed?sv=1&sig=right")
     get(node, "/hf/org/open/resolve/main/model.bin")
     get(node, "/hf/org/gated/resolve/main/model.bin", TOKEN)
-    public = {"reg.test/open/app:v1", f"{shown}/open", "hf://org/open"}
-    return public, {"reg.test/alice/app:v1", f"{shown}/mine", f"{shown}/signed"}
+    public = {"reg.test/open/app:v1", public_name(f"{files}/open"), "hf://org/open"}
+    return public, {"reg.test/alice/app:v1", public_name(f"{files}/mine"), public_name(f"{files}/signed")}
 
 
 def test_images_count_their_layers_and_follow_their_tags(tmp_path: Path) -> None:
@@ -141,7 +142,7 @@ def test_other_nodes_get_no_private_names(world: World, tmp_path: Path) -> None:
         pull(trusted, world, "open/app")
         get(lenient, f"/blobs/{world.origin.url}/files/mine", ALICE)
         assert names(trusted) == {"reg.test/alice/app:v1", "reg.test/open/app:v1"}
-        assert names(lenient) == {f"{world.origin.url}/…/mine"}
+        assert names(lenient) == {public_name(f"{world.origin.url}/files/mine")}
         listed = json.loads(ls_cluster(plain, "--json").stdout)["items"]
         assert [one["name"] for one in listed if one["name"]] == ["reg.test/open/app:v1"]
         assert len(listed) == 3

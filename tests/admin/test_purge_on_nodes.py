@@ -16,6 +16,7 @@ from app.access.rules.facts import PUBLIC
 from app.api_client import api
 from app.api_client.node import NodeRefused
 from app.content.names import Name
+from app.content.url_names import public_name
 from app.demo.image import DemoImage, ImagePart
 from app.peer_rpc.calls import LARGE_SIZE_MAX
 from tests.admin.conftest import client
@@ -140,7 +141,7 @@ def test_the_purge_of_a_url_removes_all_versions_and_ignores_signatures(
         )
     assert len(held(nodes[0])) == 2
     purge = api.purge(client(nodes[0]), f"{url}?sv=2&sig=two", all_nodes=True)
-    assert purge.target == f"{url}?…"
+    assert purge.target == f"{public_name(url)}?…"
     assert purge.nodes[0].forgotten_contents == 2
     assert [held(node) for node in nodes] == [set()] * 3
 

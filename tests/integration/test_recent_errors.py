@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from app.content.url_names import public_name
 from tests.support.nodes import Node, running_alone
 from tests.support.origin import Origin, always
 from tests.support.ports import free_port
@@ -55,7 +56,7 @@ def test_reported_url_has_no_signature(node: Node) -> None:
     )
     assert reply.status == 502
     (one,) = node.program.wait_until(lambda: reported_errors(node), "reporting the error")
-    assert one["message"].startswith(f"GET /blobs/{url} failed with status 502: ")
+    assert one["message"].startswith(f"GET /blobs/{public_name(url)} failed with status 502: ")
     log = node.program.log.read_text()
     assert "of-somebody" not in log
     assert "hidden" not in log

@@ -6,6 +6,7 @@ from typing import Any
 
 import pytest
 
+from app.content.url_names import hidden_path
 from tests.conftest import Cluster
 from tests.support import made
 from tests.support.blob_store import BlobStore
@@ -55,7 +56,8 @@ def image_in_events(node: Node, name: str, holds: Callable[[dict[str, Any]], boo
 
 
 @pytest.mark.parametrize(
-    ("path", "query", "shown"), [("/disk.img", "", "/disk.img"), ("/signed.img", "?sig=secret&sv=2024-01-01", "")]
+    ("path", "query", "shown"),
+    [("/disk.img", "", hidden_path("/disk.img")), ("/signed.img", "?sig=secret&sv=2024-01-01", "")],
 )
 def test_file_on_three_nodes_is_one_copy(
     patient_nodes: list[Node], blob_store: BlobStore, path: str, query: str, shown: str

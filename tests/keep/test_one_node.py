@@ -11,6 +11,7 @@ import pytest
 
 from app.cache.layout import Layout
 from app.content.key import ContentKey
+from app.content.url_names import public_name
 from app.demo.image import DemoImage
 from app.demo.registry import serving
 from tests.admin.images import MIB, NAME, GatedRegistry, image, layer
@@ -104,7 +105,7 @@ def test_tag_branch_and_url_are_followed(
         origin.at("/moving", file(bytes(size), ETag=f'"{size}"'))
         wait(node, f"{NAME}/moving@{built.index.digest}")
         node.program.wait_until(lambda c=commit: goals(node)["hf://org/moving@main"]["version"] == c, "at the commit")
-        node.program.wait_until(lambda s=size: goals(node)[url]["size_bytes"] == s, "at the new file")
+        node.program.wait_until(lambda s=size: goals(node)[public_name(url)]["size_bytes"] == s, "at the new file")
         wait(node, "hf://org/moving", url)
         assert 3 * size < node.settled_metric("peerd_kept_bytes") < 3 * size + 50_000
 

@@ -7,6 +7,7 @@ from urllib.parse import quote
 import pytest
 
 from app.api_client import api
+from app.content.url_names import public_name
 from tests.admin.conftest import client, wait_until_ended
 from tests.keep.lists import QUICK, wait, write_list
 from tests.support.certificates import certify
@@ -38,7 +39,7 @@ def names_in_cluster(node: Node, key: bytes | None) -> set[str | None]:
 
 def test_only_a_client_with_the_key_sees_the_path(origin: Origin, tmp_path: Path) -> None:
     def serve(name: str) -> str:
-        return origin.at(f"/t/{TOKEN}/{name}", file(name.encode(), ETag=f'"{name}"'))
+        return origin.at(f"/t/{TOKEN}/{name}-{TOKEN}", file(name.encode(), ETag=f'"{name}"'))
 
     read, kept = serve("read"), serve("kept")
     failing = [origin.at(f"/t/{TOKEN}/{status}", always(response(status))) for status in (400, 403, 404)]
@@ -57,7 +58,7 @@ def test_only_a_client_with_the_key_sees_the_path(origin: Origin, tmp_path: Path
         key = (tmp_path / "certs/node-2.key").read_bytes()
         assert names_in_cluster(second, key) == {read, kept}
         assert api.goals(client(second), key=key).goals[0].name == kept
-        assert names_in_cluster(second, None) == {f"{origin.url}/…/read", f"{origin.url}/…/kept"}
+        assert names_in_cluster(second, None) == {public_name(read), public_name(kept)}
 
         shown += [preheat.model_dump_json(), api.purge(client(first), read, all_nodes=False).model_dump_json()]
     assert [text for text in shown if TOKEN in text] == []

@@ -18,6 +18,7 @@ import pytest
 from pydantic import BaseModel
 
 from app.api import models
+from app.content.url_names import public_name
 from tests.admin.images import MIB, NAME, GatedRegistry, layer, pull
 from tests.conftest import Cluster
 from tests.containerd.daemon import Containerd
@@ -487,7 +488,7 @@ def test_names_of_an_image_a_file_and_a_model(
     rows = "[...document.querySelectorAll('#contents tr')].map(row => [...row.querySelectorAll('code, .kind, .number')].map(one => one.textContent))"
     expected = [
         [f"hf://org/tiny@{commit[:12]}…", "model", "1.00 MiB"],
-        [url.removeprefix("http://"), "file", "2.00 KiB"],
+        [public_name(url).removeprefix("http://"), "file", "2.00 KiB"],
         [f"{NAME}/team/named:1", "image", "3.00 MiB"],
     ]
     page.wait_until(lambda: page.run(rows)[:3] == expected, "listing them, the latest first")
