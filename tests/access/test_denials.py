@@ -50,7 +50,7 @@ def test_denial_of_one_file_covers_a_model_without_lists(
 
     world.cause("500")
 
-    assert status(node, weights, TOKEN) == (200 if is_accepted_again else 502)
+    assert [status(node, one, TOKEN) for one in (config, weights)] == [200 if is_accepted_again else 502, 502]
 
 
 @pytest.mark.parametrize("refused_at", ["/v2", "/blobs"])
