@@ -7,6 +7,9 @@ result. A lookup without a fallback is cancelled when its client disconnects.
 
 One record for each host, `_HostHealth`, saves later requests from waiting as long again. A client can delay the
 responses to its own credential. So its timeout shortens the wait of other clients only if the probe is silent too.
+
+containerd asks the registry itself before it accepts a stale tag, because it may have a route that this node lacks. The
+record also says whether containerd has timed out there, so that not every pull has to.
 """
 
 import asyncio
@@ -51,6 +54,12 @@ KNOWN_PROBE_SECONDS = 0.5
 
 KNOWN_SECONDS = 600.0
 """How long a node remembers a host's failure if no request follows. The kubelet repeats a failed pull within 300 s."""
+
+CONTAINERD_TIMEOUT_SECONDS = 9.0
+"""If containerd fails at a registry only after this time, it has timed out. Its shortest timeout is 10 s, for TLS."""
+
+CONTAINERD_RETRY_SECONDS = 180.0
+"""How long after its timeout containerd is sent to a silent registry again."""
 
 MANIFEST_SECONDS = 20.0
 """How long a registry may take for a tag or manifest before the fallback is served. containerd gives up after 30 s."""
@@ -139,10 +148,14 @@ class _HostHealth:
         probed: the result of the last probe.
         waited: for each client whose lookup has got no response, how many seconds it has waited. A slow failure counts
             as the longest wait, and as an infinite one if it has proved an outage.
+        containerd_left_at: when this node last failed a first attempt for a tag, so that containerd went on to the host.
+        containerd_timed_out_at: when containerd last came back from there after a timeout.
     """
 
     probed: Probed = Probed.UP
     waited: FIFOCache[Hashable, float] = field(default_factory=lambda: FIFOCache(CLIENTS_PER_HOST_MAX))
+    containerd_left_at: float = math.inf
+    containerd_timed_out_at: float = -math.inf
 
     def is_down(self, seconds: float) -> bool:
         """Return whether the host fails for all clients, by the standard of a lookup with this time limit.
@@ -214,6 +227,25 @@ class OutageDetector:
         """Return when a peer last reported that it is still asking upstream for the client; minus infinity if never."""
         progress = self._progress.get(client)
         return -math.inf if progress is None else progress.peer_waited_at
+
+    def note_containerd_left(self, location: Requested) -> None:
+        """Record that containerd's first attempt for a tag has failed, so that it now asks the registry itself."""
+        self._health(location).containerd_left_at = self._clock()
+
+    def note_containerd_returned(self, location: Requested) -> None:
+        """Record that containerd has failed at the registry too.
+
+        Only the duration tells a timeout from a refusal. It counts from the latest departure, so that concurrent pulls
+        can hide a timeout, but never feign one.
+        """
+        health, now = self._hosts.get(location.host), self._clock()
+        if health is not None and now - health.containerd_left_at >= CONTAINERD_TIMEOUT_SECONDS:
+            health.containerd_timed_out_at = now
+
+    def has_containerd_timed_out(self, location: Requested) -> bool:
+        """Return whether containerd has recently timed out at a registry that has not responded to this node since."""
+        health = self._hosts.get(location.host)
+        return health is not None and self._clock() < health.containerd_timed_out_at + CONTAINERD_RETRY_SECONDS
 
     async def result_or_fallback[T](
         self, waiter: Waiter, location: Requested, ask: Callable[[], Awaitable[T]], find_fallback: FindFallback[T]

@@ -4,8 +4,9 @@
 resolver.
 """
 
-from collections.abc import Callable, Sequence
-from contextlib import suppress
+import asyncio
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager, suppress
 from dataclasses import replace
 
 from cachetools import LRUCache
@@ -257,10 +258,23 @@ class ContentAccess:
     async def _find_manifest(self, location: ManifestInRegistry, staleness: Staleness) -> FoundManifest:
         self.requests.check_registry(location.registry)
         if not isinstance(location.reference, Digest):
-            return await self._find_by_tag(location, staleness)
+            with self._timing_containerd(location, staleness):
+                return await self._find_by_tag(location, staleness)
         if not self._policy.guards_digests:
             return await self._manifests.find(location)
         return await self._authorized_manifest(location)
+
+    @contextmanager
+    def _timing_containerd(self, tag: ManifestInRegistry, staleness: Staleness) -> Iterator[None]:
+        """Tell the outage detector when containerd goes on to the registry, and when it comes back."""
+        if staleness is Staleness.ALWAYS:
+            self.outages.note_containerd_returned(tag)
+        try:
+            yield
+        except PeerdError, asyncio.CancelledError:  # `--mirror-timeout` cancels the request.
+            if staleness is Staleness.IF_KEPT:
+                self.outages.note_containerd_left(tag)
+            raise
 
     async def _find_by_tag(self, location: ManifestInRegistry, staleness: Staleness) -> FoundManifest:
         tag = await self._tags.resolve(location, staleness)

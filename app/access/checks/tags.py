@@ -37,11 +37,11 @@ class Staleness(Enum):
     """The client needs the current tag. This is for the node itself, as when it checks kept content."""
 
     IF_KEPT = auto()
-    """The client accepts a stale tag only for an image on the keep list, and only after certain failures.
+    """The client asks the registry itself next, so it accepts a stale tag only where that would do harm.
 
-    The registry must be down, be silent, or send a maintenance page. In those cases, a client that asked the registry
-    itself could wait forever, or mistake the page for a manifest. After any other failure, the client gets the error,
-    and can ask the registry itself.
+    That is so for an image on the keep list if the registry is down, is silent, or sends a maintenance page. The client
+    could then wait forever, or mistake the page for a manifest. It is so for any image if containerd has just timed
+    out at the registry, and the registry is still down or silent.
     """
 
     IN_OUTAGE = auto()
@@ -191,7 +191,8 @@ class Tags:
     async def _fallback(self, tag: ManifestInRegistry, staleness: Staleness) -> Fallback[ResolvedTag] | Denied | None:
         kept = None if staleness is Staleness.NEVER else await self._kept(tag)
         is_kept = kept is not None and kept.was_named
-        if not (staleness.is_last_resort or is_kept):
+        is_in_vain = staleness is Staleness.IF_KEPT and self._outages.has_containerd_timed_out(tag)
+        if not (staleness.is_last_resort or is_kept or is_in_vain):
             return None
         if (known := await (self._newest(tag, kept) if kept else self._last_known(tag))) is None:
             is_imported = tag.requester is Requester.NODE and await self._manifests.is_imported(tag)
