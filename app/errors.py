@@ -22,7 +22,8 @@
     │   │   ├── LoginWanted             a challenge that containerd should answer with its pull secret
     │   │   ├── LoginDenied             the login itself was denied, which may concern other repositories too
     │   │   └── NodeNotLoggedIn         the node's credential provider had no current password
-    │   ├── UpstreamUnavailable         no usable response, such as 429; other clients may get one
+    │   ├── UpstreamUnavailable         no usable response; other clients may get one
+    │   │   ├── UpstreamLimited         429: a rate limit
     │   │   ├── UpstreamDown            no connection, no response, or 5xx: an outage
     │   │   │   ├── PageInsteadOfToken  a token server sends a page
     │   │   │   └── UpstreamUnresolved  DNS gives no address
@@ -183,6 +184,14 @@ class UpstreamUnavailable(UpstreamError):
     def __init__(self, message: str, *, retry_after_seconds: float | None = None) -> None:
         super().__init__(message)
         self.retry_after_seconds = retry_after_seconds
+
+
+class UpstreamLimited(UpstreamUnavailable):
+    """Upstream has responded with 429. `was_sent` is False if the request was held back because of an earlier 429."""
+
+    def __init__(self, message: str, *, retry_after_seconds: float | None = None, was_sent: bool = False) -> None:
+        super().__init__(message, retry_after_seconds=retry_after_seconds)
+        self.was_sent = was_sent
 
 
 class UpstreamDown(UpstreamUnavailable):

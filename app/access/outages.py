@@ -9,13 +9,14 @@ One record for each host, `_HostHealth`, saves later requests from waiting as lo
 responses to its own credential. So its timeout shortens the wait of other clients only if the probe is silent too.
 
 containerd asks the registry itself before it accepts a stale tag, because it may have a route that this node lacks. The
-record also says whether containerd has timed out there, so that not every pull has to.
+record also says whether containerd has timed out there, so that not every pull has to. And it says which clients have
+just got a 429, so that the rest of their pulls adds nothing to the registry's load.
 """
 
 import asyncio
 import math
 from collections.abc import Awaitable, Callable, Coroutine, Hashable
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Any
 
@@ -24,8 +25,8 @@ from cachetools import FIFOCache, TTLCache
 from app.access.rules.decision import Denied
 from app.concurrency.single_flight import mark_retrieved
 from app.concurrency.tasks import Tasks
-from app.content.location import BlobInRegistry, Requested
-from app.errors import LoginWanted, PeerdError, UpstreamUnavailable, anew, without_frames
+from app.content.location import BlobInRegistry, ManifestInRegistry, Requested
+from app.errors import LoginWanted, PeerdError, UpstreamLimited, UpstreamUnavailable, anew, without_frames
 from app.response_outcome import ClientLeft, cause_of
 from app.upstream.lookup_progress import LookupProgress, Probed, follow
 
@@ -80,6 +81,9 @@ REUSE_SECONDS = 5.0
 """After a fallback was served, an identical request gets that fallback for at most this long, without a new request to
 upstream."""
 
+LIMITED_SECONDS = 30.0
+"""After a 429, the rest of the client's pull gets its fallbacks for this long, without asking the registry."""
+
 REMEMBERED_MAX, CLIENTS_PER_HOST_MAX = 4096, 64
 
 BACKGROUND_MAX = 256
@@ -132,12 +136,28 @@ class Waiter:
         client: identifies the credential at a registry. For a file or model, it also identifies the URL or repository.
         has_digest: whether the content is requested by digest, so that its fallback cannot be stale.
         must_ask: whether upstream must be asked, even if the same request has just got a fallback.
+        continues_pull: whether the request belongs to a pull for which the registry has been asked already.
     """
 
     request: Hashable
     client: Hashable
     has_digest: bool = False
     must_ask: bool = False
+    continues_pull: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class _Unanswered:
+    """How the lookups of one client have failed.
+
+    Attributes:
+        waited_seconds: the longest wait without a response. A slow failure counts as the longest possible wait, and as
+            an infinite one if it has proved an outage.
+        limited_at: when the client last got a 429.
+    """
+
+    waited_seconds: float = 0.0
+    limited_at: float = -math.inf
 
 
 @dataclass(slots=True)
@@ -146,28 +166,31 @@ class _HostHealth:
 
     Attributes:
         probed: the result of the last probe.
-        waited: for each client whose lookup has got no response, how many seconds it has waited. A slow failure counts
-            as the longest wait, and as an infinite one if it has proved an outage.
-        containerd_left_at: when this node last failed a first attempt for a tag, so that containerd went on to the host.
+        clients: the clients whose lookups have got no usable response.
+        containerd_left_at: when this node last failed a first attempt for a tag, and so sent containerd to the host.
         containerd_timed_out_at: when containerd last came back from there after a timeout.
     """
 
     probed: Probed = Probed.UP
-    waited: FIFOCache[Hashable, float] = field(default_factory=lambda: FIFOCache(CLIENTS_PER_HOST_MAX))
+    clients: FIFOCache[Hashable, _Unanswered] = field(default_factory=lambda: FIFOCache(CLIENTS_PER_HOST_MAX))
     containerd_left_at: float = math.inf
     containerd_timed_out_at: float = -math.inf
+
+    def of(self, waiter: Waiter) -> _Unanswered:
+        """Return how a client's lookups have failed."""
+        return self.clients.get(waiter.client) or _Unanswered()
 
     def is_down(self, seconds: float) -> bool:
         """Return whether the host fails for all clients, by the standard of a lookup with this time limit.
 
         A silent probe alone shows only that the host is slow, and a timeout alone may be due to one credential.
         """
-        has_timed_out = max(self.waited.values(), default=0.0) >= seconds
+        has_timed_out = max((one.waited_seconds for one in self.clients.values()), default=0.0) >= seconds
         return self.probed is Probed.DOWN or (self.probed is Probed.SILENT and has_timed_out)
 
     def is_suspect(self, waiter: Waiter) -> bool:
         """Return whether a lookup will probably get no response."""
-        return waiter.client in self.waited or self.is_down(BLOB_SECONDS)
+        return self.of(waiter).waited_seconds > 0 or self.is_down(BLOB_SECONDS)
 
     def probe_seconds(self, waiter: Waiter) -> float:
         """Return how long to wait for a sign that the host has recovered."""
@@ -176,7 +199,12 @@ class _HostHealth:
 
     def note_wait(self, waiter: Waiter, seconds: float) -> None:
         """Record that a lookup has got no response within `seconds`."""
-        self.waited[waiter.client] = max(seconds, self.waited.get(waiter.client, 0.0))
+        before = self.of(waiter)
+        self.clients[waiter.client] = replace(before, waited_seconds=max(seconds, before.waited_seconds))
+
+    def note_limit(self, waiter: Waiter, now: float) -> None:
+        """Record that a lookup has ended with a 429."""
+        self.clients[waiter.client] = replace(self.of(waiter), limited_at=now)
 
 
 type FindFallback[T] = Callable[[], Coroutine[Any, Any, Fallback[T] | Denied | None]]
@@ -258,6 +286,8 @@ class OutageDetector:
         fallback: Fallback[T] | None
         if not waiter.must_ask and (served := self._served.get(waiter.request)) is not None:
             fallback, reason = served
+        elif (spared := await self._within_limit(waiter, location, find_fallback)) is not None:
+            fallback, reason = spared
         else:
             progress = self._progress.get(waiter.client) or LookupProgress(self._clock)
             self._progress[waiter.client] = progress
@@ -289,6 +319,27 @@ class OutageDetector:
                 asyncio.get_running_loop().call_later(self._served.ttl + 0.1, self._served.expire)
         return await fallback.serve(reason)
 
+    async def _within_limit[T](
+        self, waiter: Waiter, location: Requested, find_fallback: FindFallback[T]
+    ) -> tuple[Fallback[T], PeerdError] | None:
+        """Return the fallback, and the reason for it, if the request's pull has just got a 429. None means to ask.
+
+        A manifest without a fallback gets the 429 again. A blob does not, because Docker Hub limits only manifests.
+        """
+        health = self._hosts.get(location.host)
+        if (
+            not waiter.continues_pull
+            or health is None
+            or self._clock() > health.of(waiter).limited_at + LIMITED_SECONDS
+        ):
+            return None
+        reason, found = UpstreamLimited(f"{location.host} keeps answering 429"), await find_fallback()
+        if isinstance(found, Fallback):
+            return None if found.needs_outage else (found, reason)
+        if isinstance(location, ManifestInRegistry):
+            raise _explained(reason, found)
+        return None
+
     async def _ask[T](
         self, waiter: Waiter, location: Requested, ask: Callable[[], Awaitable[T]], progress: LookupProgress
     ) -> T:
@@ -305,6 +356,8 @@ class OutageDetector:
         try:
             value = await ask()
         except NoUsableResponse as failure:
+            if isinstance(failure.error, UpstreamLimited):
+                self._health(location).note_limit(waiter, self._clock())
             if self._clock() - began > PROBE_SECONDS:
                 self._health(location).note_wait(waiter, math.inf if failure.is_outage else BACKGROUND_SECONDS)
             raise
@@ -337,7 +390,7 @@ class OutageDetector:
         """Probe upstream and wait, then return whether to stop waiting for `asking` and serve the fallback."""
         health, seconds = self._health(location), fallback.silent_seconds
         needs_proof = fallback.needs_outage and not fallback.accepts_silence
-        if health.waited.get(waiter.client, 0.0) >= (math.inf if needs_proof else seconds):
+        if health.of(waiter).waited_seconds >= (math.inf if needs_proof else seconds):
             await asyncio.wait({asking}, timeout=began + health.probe_seconds(waiter) - self._clock())
             return not asking.done()
         await _unless_done(asking, self._probe(waiter, location))
@@ -353,11 +406,11 @@ class OutageDetector:
     ) -> Fallback[T]:
         """Return the fallback after a failed lookup. If none may be served, raise the error inside `failure`."""
         found = await find_fallback()
-        if isinstance(found, Denied):
+        if not isinstance(found, Fallback):
             raise _explained(failure.error, found) from None
-        if found is None:
-            raise anew(failure.error) from None
         if found.needs_outage and not failure.is_outage:
+            if isinstance(failure.error, UpstreamLimited) and failure.error.was_sent:
+                raise anew(failure.error) from None
             # After a 429, the node pauses its ordinary requests, and only a probe shows that the host now hangs.
             health = await self._probe(waiter, location)
             if not health.is_down(0.0 if found.accepts_silence else found.silent_seconds):
@@ -391,9 +444,10 @@ class OutageDetector:
         self._tasks.create_task(wait(), name=asking.get_name()).add_done_callback(partial(ended, asking))
 
 
-def _explained(error: PeerdError, denied: Denied) -> PeerdError:
+def _explained(error: PeerdError, denied: Denied | None) -> PeerdError:
     copy = anew(error)
-    copy.args = (f"{error}; {denied}",)
+    if denied is not None:
+        copy.args = (f"{error}; {denied}",)
     return copy
 
 

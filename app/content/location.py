@@ -5,6 +5,7 @@ and do not appear in `repr`.
 """
 
 from dataclasses import dataclass, field, replace
+from enum import Enum, auto
 from functools import cached_property
 from urllib.parse import urlsplit
 
@@ -14,6 +15,19 @@ from app.content.passthrough import Passthrough
 from app.content.requester import Requester
 from app.content.signatures import canonical_url, is_signed
 from app.content.url_names import in_message, public_name
+
+
+class Attempt(Enum):
+    """Where a request for a manifest stands in its client's search for a source."""
+
+    ONLY = auto()
+    """The client may have no other source, so a busy registry is waited for."""
+
+    FIRST = auto()
+    """containerd begins a pull. If the request fails, it asks the registry itself."""
+
+    REPEATED = auto()
+    """This node has already asked the registry for the same pull."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -73,6 +87,7 @@ class ManifestInRegistry:
         can_log_in: whether the client has sent no credential yet, but would send one after an authentication challenge.
         has_pull_token: whether the request belongs to a pull of containerd, which has logged in at peerd.
         begins_pull: whether a request by digest is the first of a pull. A request for a tag always is.
+        attempt: whether the client has other sources, and whether it has asked this node before.
         as_node: whether the request is sent with the node credential, instead of `authorization` or anonymously.
     """
 
@@ -88,6 +103,7 @@ class ManifestInRegistry:
     has_pull_token: bool = field(default=False, kw_only=True, compare=False)
     as_node: bool = field(default=False, kw_only=True)
     login: Login = field(default=Login(), kw_only=True, repr=False, compare=False)
+    attempt: Attempt = field(default=Attempt.ONLY, kw_only=True, repr=False, compare=False)
 
     @property
     def host(self) -> str:

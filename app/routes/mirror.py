@@ -26,7 +26,7 @@ from starlette.types import Receive, Scope, Send
 from app import docker_hub
 from app.access.checks.tags import Staleness
 from app.content.digest import Digest
-from app.content.location import BlobInRegistry, ListInRegistry, ManifestInRegistry
+from app.content.location import Attempt, BlobInRegistry, ListInRegistry, ManifestInRegistry
 from app.content.manifest_document import children
 from app.content.pull_token import PullToken
 from app.content.reference import tag_or_digest
@@ -97,6 +97,7 @@ async def get_manifest(
         has_pull_token=PullToken.of(authorization) is not None,
         # Other clients than containerd begin a pull with a GET, like the one for a manifest in an index.
         begins_pull=request.method == "HEAD" or not clients.is_containerd(request.scope["headers"]),
+        attempt=_attempt(request),
     )
     staleness = _staleness(cache_control, air_gapped=node.settings.air_gapped)
     try:
@@ -326,6 +327,14 @@ def _staleness(cache_control: str | None, *, air_gapped: bool) -> Staleness:
         return Staleness.ALWAYS
     is_before_registry = "max-stale=0" in directives or "max-stale=1" in directives
     return Staleness.IF_KEPT if is_before_registry and not air_gapped else Staleness.IN_OUTAGE
+
+
+def _attempt(request: Request) -> Attempt:
+    """Return which of containerd's attempts a request for a manifest is, by the headers of peerd's `hosts.toml`."""
+    headers = request.scope["headers"]
+    if not (clients.is_containerd(headers) and clients.is_from_hosts_toml(headers)):
+        return Attempt.ONLY
+    return Attempt.FIRST if clients.asks_registry_next(headers) else Attempt.REPEATED
 
 
 def _credential(authorization: str | None, registry: str) -> str | None:

@@ -18,7 +18,7 @@ from app import docker_hub
 from app.concurrency.reloading import Reloading
 from app.content.digest import Digest
 from app.content.json_text import parsed
-from app.content.location import BlobInRegistry, InRegistry, ListInRegistry, Login, ManifestInRegistry
+from app.content.location import Attempt, BlobInRegistry, InRegistry, ListInRegistry, Login, ManifestInRegistry
 from app.content.manifest_document import (
     ACCEPT,
     DOCUMENT_SIZE_MAX,
@@ -287,7 +287,11 @@ class Registries:
     async def _ask_for_document(self, method: str, location: ManifestInRegistry | ListInRegistry) -> UpstreamResponse:
         headers = _ACCEPT_LISTS if isinstance(location, ListInRegistry) else _ACCEPT_MANIFESTS
         send = sending(partial(self._client.send, method, body_bytes_max=DOCUMENT_SIZE_MAX), headers)
-        _, response = await self.ask(location, send, self._retries.begin(), is_head=method == "HEAD")
+        # A download is worth the wait even for containerd, because it saves all other nodes that request.
+        is_head = method == "HEAD"
+        has_other_source = isinstance(location, ManifestInRegistry) and location.attempt is not Attempt.ONLY
+        budget = self._retries.begin(waits_if_limited=not (is_head and has_other_source))
+        _, response = await self.ask(location, send, budget, is_head=is_head)
         return response
 
     async def ask(

@@ -14,6 +14,7 @@ redirects. It pauses only within its first 10 s. Its worst cases are:
 * 503, or 429 with `Retry-After`: about 11 requests in 10 s.
 * 429 without `Retry-After`: 5 requests in 2 s. While the 429s last, only an operation that needs a current verdict,
   such as the first of a pull, still sends one request.
+* 429 for the request that begins a pull of containerd: no retry, because containerd then asks the registry itself.
 * Untrusted certificate: no retry, and further requests fail at once for 10 s.
 
 If a registry has mirrors, each mirror is first tried without pauses. As in containerd, it gets up to 5 requests while
@@ -50,6 +51,7 @@ from app.errors import (
     SourceUnavailable,
     UpstreamDenied,
     UpstreamDown,
+    UpstreamLimited,
     UpstreamUnavailable,
     UpstreamUntrusted,
     anew,
@@ -180,13 +182,13 @@ class RetryPolicy:
     def __post_init__(self) -> None:
         self.breakers = CircuitBreakers(self.clock, self.rng)
 
-    def begin(self, *, quick_retries: int = 2) -> RetryBudget:
+    def begin(self, *, quick_retries: int = 2, waits_if_limited: bool = True) -> RetryBudget:
         """Return the retry budget for a new operation.
 
         `quick_retries` is how often to retry after an immediate failure, such as a refused or reset connection or a
-        500.
+        500. Without `waits_if_limited`, the operation ends at its first 429.
         """
-        return RetryBudget(self, self.clock() + self.deadline_seconds, quick_retries)
+        return RetryBudget(self, self.clock() + self.deadline_seconds, quick_retries, waits_if_limited)
 
     def once(self) -> RetryBudget:
         """Return the budget for an operation that neither retries nor waits, because another host can be asked."""
@@ -227,6 +229,7 @@ class RetryBudget:
     _policy: RetryPolicy
     _deadline: float
     _quick_retries: int
+    _waits_if_limited: bool = True
     _pauses: int = 0
     _asks_anew: bool = False
     _limited: set[Hashable] = field(default_factory=set)
@@ -314,8 +317,10 @@ class RetryBudget:
             raise anew(pause.error)
         deadline = self._deadline if pause.has_retry_after else min(self._deadline, pause.since + _WAIT_SECONDS_MAX)
         seconds = pause.until - self._policy.clock()
-        if pause.until > deadline:
-            raise UpstreamUnavailable(f"{hop.url.origin} keeps answering 429", retry_after_seconds=max(seconds, 1.0))
+        was_sent = hop.quota in self._limited
+        if pause.until > deadline or (was_sent and not self._waits_if_limited):
+            message = f"{hop.url.origin} keeps answering 429"
+            raise UpstreamLimited(message, retry_after_seconds=max(seconds, 1.0), was_sent=was_sent)
         await self._policy.sleep(seconds)
 
     def _may_retry(self, started: float) -> bool:

@@ -33,7 +33,7 @@ from app.access.request import (
 from app.access.rules.decision import ANONYMOUS, Identity, Knowledge, current_proof, is_refusal, is_unanswered
 from app.access.rules.facts import DENYING, PUBLIC, SOME_CREDENTIAL, UNDATED, Facts, content_id
 from app.access.rules.policy import AccessPolicy
-from app.content.location import BlobInRegistry, FileAtUrl, Login, ManifestInRegistry
+from app.content.location import Attempt, BlobInRegistry, FileAtUrl, Login, ManifestInRegistry
 from app.content.names import Name
 from app.errors import (
     ContentUnknown,
@@ -102,11 +102,13 @@ class Authorizer:
         ) is not None:
             return version
         location, cache = request.location, self.check_cache
+        is_repeated = isinstance(location, ManifestInRegistry) and location.attempt is Attempt.REPEATED
         waiter = Waiter(
             cache.request(request, request.client),
             cache.pull(request.repository if isinstance(location, FileAtUrl) else Name(location.host), request.client),
             has_digest=request.key is not None,
             must_ask=request.begins_pull,
+            continues_pull=is_repeated or (request.is_in_registry and not request.begins_pull),
         )
         ask, find_fallback = partial(self.ask, request, lookup), partial(self.fallbacks.find, request, lookup)
         return await self.outages.result_or_fallback(waiter, location, ask, find_fallback)

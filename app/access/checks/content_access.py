@@ -25,7 +25,15 @@ from app.access.rules.decision import is_refusal
 from app.access.rules.facts import PUBLIC, SENDER, Contains, Fact, content_id
 from app.content.digest import Digest
 from app.content.file_headers import varies_by
-from app.content.location import BlobInRegistry, FileAtUrl, ListInRegistry, Location, ManifestInRegistry, Requested
+from app.content.location import (
+    Attempt,
+    BlobInRegistry,
+    FileAtUrl,
+    ListInRegistry,
+    Location,
+    ManifestInRegistry,
+    Requested,
+)
 from app.content.names import Name
 from app.content.requester import Requester
 from app.content.url_digest import digest_in_url, is_at_registry
@@ -287,7 +295,8 @@ class ContentAccess:
         else:
             try:
                 # Drop the tag, so that the lookup does not request a tag that has just failed.
-                found = await self._authorized_manifest(replace(pinned, tag=None, begins_pull=True))
+                stale = replace(pinned, tag=None, begins_pull=True, attempt=Attempt.REPEATED)
+                found = await self._authorized_manifest(stale)
             except PeerdError:
                 if self.requester is Requester.POD:  # This error would reveal the digest of a possibly private image.
                     raise tag.failure from None

@@ -23,7 +23,7 @@ from app.access.rules.decision import ANONYMOUS, Denied, Identity, is_refusal, o
 from app.access.rules.facts import THIS_NODE, Outcome
 from app.content.key import ContentKey
 from app.content.keyed_hash import KeyedHash
-from app.content.location import Login, ManifestInRegistry
+from app.content.location import Attempt, Login, ManifestInRegistry
 from app.content.names import Name, Resolution
 from app.content.requester import Requester
 from app.errors import ContentUnknown, PeerdError, SourceLied, UnknownWithoutLogin, UpstreamDenied, UpstreamDown
@@ -135,9 +135,8 @@ class Tags:
         """
         request = self._hash.of(repr((str(tag), tag.authorization, tag.can_log_in)))
         ask, find_fallback = partial(self._current, tag, staleness), partial(self._fallback, tag, staleness)
-        return await self._outages.result_or_fallback(
-            Waiter(request, self._authorizer.client_of(tag)), tag, ask, find_fallback
-        )
+        waiter = Waiter(request, self._authorizer.client_of(tag), continues_pull=tag.attempt is Attempt.REPEATED)
+        return await self._outages.result_or_fallback(waiter, tag, ask, find_fallback)
 
     # Asking upstream
 
