@@ -1,4 +1,4 @@
-"""Finds the listed registries that this node cannot reach, from the results of its own requests. Sends no request.
+"""Finds the listed registries that are down or rate-limit this node, from its own requests. Sends no request.
 
 Equal causes have equal texts, so an outage for all nodes is one finding in the cluster's report. Other nodes' clients
 can read these texts, so they neither name a repository nor quote an error.
@@ -16,6 +16,7 @@ from app.errors import (
     UpstreamBlocked,
     UpstreamDown,
     UpstreamError,
+    UpstreamLimited,
     UpstreamUnavailable,
     UpstreamUnresolved,
     UpstreamUntrusted,
@@ -29,6 +30,7 @@ REMEMBERED_SECONDS = 600.0
 class _Cause(NamedTuple):
     why: str
     advice: str
+    what: str = "peerd cannot reach this registry, or a host that it refers to"
 
 
 _CHECK_NETWORK = "if only some nodes report this, check their firewall, routes and proxy; otherwise, check the registry"
@@ -42,6 +44,11 @@ _TIMED_OUT = _Cause("requests time out", _CHECK_NETWORK)
 _NO_CONNECTION = _Cause("connections are refused, reset or have no route", _CHECK_NETWORK)
 _BROKEN = _Cause("TLS fails, a proxy refuses, or the response is broken", "see peerd's log")
 _SERVER_ERRORS = _Cause("the responses are server errors (5xx)", "check the registry, and any proxy in front of it")
+_LIMITED = _Cause(
+    "the responses are 429, so images that no node has may fail, and tags may be stale",
+    "pull with an account that has a higher limit, or wait until the limit ends",
+    "this registry is rate-limiting pulls",
+)
 
 
 class UnreachableRegistries:
@@ -63,23 +70,23 @@ class UnreachableRegistries:
         """Record how a request to a listed registry has ended: with the status of its response, or with an error."""
         if (cause := _cause_of(result)) is not None:
             self._causes[normal_registry(registry)] = cause
-        elif not isinstance(result, UpstreamUnavailable):  # A rate limit or a busy node shows nothing either way.
+        elif not isinstance(result, UpstreamUnavailable):  # A busy node shows nothing either way.
             self._causes.pop(normal_registry(registry), None)
 
     def findings(self) -> list[Finding]:
-        """Return a warning for each registry that this node cannot reach. The subject is the registry's name.
+        """Return a warning for each registry that is down or rate-limiting. The subject is the registry's name.
 
         It is no failure, because peerd still serves what the cluster has, and an outage must not fail its checks.
         """
         return [
-            warning(name, f"peerd cannot reach this registry, or a host that it refers to: {cause.why}", cause.advice)
+            warning(name, f"{cause.what}: {cause.why}", cause.advice)
             for name, cause in sorted(self._causes.items())
             if name in self._wanted
         ]
 
 
 def _cause_of(result: int | UpstreamError) -> _Cause | None:
-    """Return why the registry is unreachable, or None if `result` does not show that it is."""
+    """Return why the registry is unusable, or None if `result` does not show that it is."""
     match result:
         case int():
             return _SERVER_ERRORS if result >= 500 and result != 501 else None  # 501: the registry lacks HEAD.
@@ -87,6 +94,8 @@ def _cause_of(result: int | UpstreamError) -> _Cause | None:
             return _UNRESOLVED
         case UpstreamUntrusted():
             return _UNTRUSTED
+        case UpstreamLimited():
+            return _LIMITED
         case UpstreamBlocked():
             return _BLOCKED
         case UpstreamUnavailable():

@@ -74,6 +74,15 @@ groups:
           description: "{{ $value }} of its nodes report it. `peerd status --cluster` says what to do."
           runbook_url: docs/alerts.md#peerdfindingfailed
 
+      - alert: PeerdRegistryUnavailable
+        expr: count by (job) (peerd_findings{kind="registry"} > 0)
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "A registry is down or rate-limiting for {{ $labels.job }}"
+          description: "{{ $value }} of its nodes report it. Tags may be stale, and images that no node has may fail. `peerd status --cluster` shows the registry and the cause."
+          runbook_url: docs/alerts.md#peerdregistryunavailable
+
       # The finding for one transient fault ends after 15 minutes. The threshold leaves room for a small image.
       - alert: PeerdBypassesLasting
         expr: |-

@@ -60,6 +60,25 @@ tests:
               description: 2 of its nodes report it. `peerd status --cluster` says what to do.
               runbook_url: docs/alerts.md#peerdfindingfailed
 
+  - name: a registry that is down or rate-limiting
+    interval: 1m
+    input_series:
+      - { series: 'peerd_findings{job="peerd",instance="a",kind="registry",verdict="warning"}', values: 2x30 }
+      - { series: 'peerd_findings{job="peerd",instance="b",kind="registry",verdict="warning"}', values: 1x30 }
+      - { series: 'peerd_findings{job="peerd",instance="c",kind="registry",verdict="warning"}', values: 0x30 }
+      - { series: 'peerd_findings{job="peerd-well",instance="a",kind="registry",verdict="warning"}', values: 1x2 0x27 }
+      - { series: 'peerd_findings{job="peerd-well",instance="a",kind="disk",verdict="warning"}', values: 1x30 }
+    alert_rule_test:
+      - { eval_time: 4m, alertname: PeerdRegistryUnavailable, exp_alerts: [] }
+      - eval_time: 5m
+        alertname: PeerdRegistryUnavailable
+        exp_alerts:
+          - exp_labels: { severity: warning, job: peerd }
+            exp_annotations:
+              summary: A registry is down or rate-limiting for peerd
+              description: 2 of its nodes report it. Tags may be stale, and images that no node has may fail. `peerd status --cluster` shows the registry and the cause.
+              runbook_url: docs/alerts.md#peerdregistryunavailable
+
   - name: bypasses that last
     interval: 1m
     input_series:
