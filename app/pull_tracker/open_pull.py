@@ -69,15 +69,16 @@ class ContainerdRequest:
     resolves: bool
     waits_for: Callable[[], WaitCause | None] = lambda: UPSTREAM
 
-    def found(self, digest: Digest) -> None:
+    def found(self, digest: Digest, *, is_stale: bool = False) -> None:
         """Record that the node has found the requested content, and that containerd may read it.
 
         An earlier `REFUSED` error of the pull is cleared, because that error only made containerd log in. If this
-        request is the HEAD that begins a pull, any earlier error is cleared.
+        request is the HEAD that begins a pull, any earlier error is cleared, and `is_stale` applies to its tag.
         """
         for pull in self.pulls:
             if self.resolves:
                 pull.root = digest
+                pull.has_stale_tag = is_stale
             if self.resolves or pull.error == REFUSED:
                 pull.error = None
 
@@ -117,6 +118,7 @@ class OpenPull:
     active_at: float
     sampled_at: float
     root: Digest | None = None
+    has_stale_tag: bool = False
     error: str | None = None
     starved_share: float = 0.0
     was_declined: bool = False

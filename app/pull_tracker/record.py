@@ -58,6 +58,7 @@ class Pull:
         began_at: in seconds since the epoch. `seconds` and `last_byte_seconds` count from this time.
         waited_for: what the pull waited for longest, or None if that is unknown. `waited_seconds` is the total time
             that the pull waited for it.
+        has_stale_tag: whether the node has resolved the tag without the registry.
         is_before_peerd: whether the pull began before the node was ready.
         is_excluded: whether `--share-filter` excludes the image.
         snapshotter: the lazy snapshotter that is responsible for fetching some layers, if any.
@@ -74,6 +75,7 @@ class Pull:
     bytes: Bytes
     waited_for: WaitCause | None = None
     waited_seconds: float = 0.0
+    has_stale_tag: bool = False
     is_before_peerd: bool = False
     is_excluded: bool = False
     snapshotter: str | None = None

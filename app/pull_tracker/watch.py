@@ -230,6 +230,7 @@ def _log(pull: Pull) -> None:
     remarks = [
         ", ".join(f"{count} bytes {source}" for source, count in counts.items() if count),
         pull.error,
+        "its tag was stale" if pull.has_stale_tag else None,
         "it began before peerd ran" if pull.is_before_peerd else None,
         f"waited {pull.waited_seconds:.1f} s for {waited_for}" if waited_for else None,
     ]

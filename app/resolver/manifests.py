@@ -57,6 +57,7 @@ class FoundManifest:
     """A verified manifest that this node has.
 
     If it was requested by tag, `seen_at` is when upstream resolved the tag, in seconds since the epoch.
+    `is_stale` says that upstream has not confirmed the tag for this request.
     """
 
     digest: Digest
@@ -64,6 +65,7 @@ class FoundManifest:
     data: bytes
     entry: Entry
     seen_at: float = 0.0
+    is_stale: bool = False
 
 
 class Origins(Protocol):

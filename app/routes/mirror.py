@@ -109,7 +109,7 @@ async def get_manifest(
                 # have that manifest.
                 found = await node.access.find_manifest(location, staleness)
             if pull_request is not None:
-                pull_request.found(found.digest)
+                pull_request.found(found.digest, is_stale=found.is_stale)
     except PeerdError as error:
         if references.is_referrers_tag(location.reference):
             return _list_failed(request, location, error)

@@ -92,6 +92,7 @@ PULL = {
     "bytes": [1, 2, 3, 4, 5, 6, 7],
     "waited_for": ["peer", "b"],
     "waited_seconds": 0.25,
+    "has_stale_tag": True,
     "is_before_peerd": True,
     "is_excluded": False,
     "snapshotter": "stargz",
@@ -130,6 +131,7 @@ async def test_totals_and_pulls_are_read_and_written_without_private_names(tmp_p
                 bytes=Bytes(present=1, prepared=2, cache=3, peer=4, upstream=5, bypassed=6, lazy=7),
                 waited_for=WaitCause("peer", "b"),
                 waited_seconds=0.25,
+                has_stale_tag=True,
                 is_before_peerd=True,
                 snapshotter="stargz",
             )

@@ -303,7 +303,7 @@ class ContentAccess:
                 raise
             response_date = self._blob_finder.resolver.response_date(tag.resolution)
             self.authorizer.fallbacks.served_stale("tag", location, response_date, tag.failure)
-        return replace(found, seen_at=tag.resolution.seen_at)
+        return replace(found, seen_at=tag.resolution.seen_at, is_stale=tag.failure is not None)
 
     async def _authorized_manifest(self, location: ManifestInRegistry) -> FoundManifest:
         request, manifest = self.requests.manifest(location)
