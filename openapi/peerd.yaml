@@ -2973,6 +2973,7 @@ components:
             `abandoned`: containerd stopped in the middle of a layer, without an error of the node. `unknown`: the node cannot see what containerd
             did afterwards, because it has no connection to it, or the pull was for another of its namespaces.
         error: { type: [string, "null"], description: "The last error that the node gave containerd, unless the pull completed; it names no image." }
+        stale_tag: { type: boolean, default: false, description: Whether the node resolved its tag without the registry. }
         before_peerd: { type: boolean, description: Whether it began before peerd ran on this node. }
         started_at: { type: string, format: date-time, description: "By its node's clock, in UTC." }
         seconds: { type: number, minimum: 0, description: "Until containerd had the image; otherwise until now, or until its last request ended." }

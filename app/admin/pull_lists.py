@@ -168,6 +168,7 @@ def _document(pull: Pull, node: str, name: str | None) -> models.Pull:
         digest=None if pull.digest is None else str(pull.digest),
         state=pull.state,
         error=pull.error,
+        stale_tag=pull.has_stale_tag,
         before_peerd=pull.is_before_peerd,
         started_at=datetime.fromtimestamp(pull.began_at, UTC),
         seconds=round(pull.seconds, 3),

@@ -691,6 +691,7 @@ class Pull(BaseModel):
             description="The last error that the node gave containerd, unless the pull completed; it names no image."
         ),
     ]
+    stale_tag: Annotated[bool, Field(description="Whether the node resolved its tag without the registry.")] = False
     before_peerd: Annotated[bool, Field(description="Whether it began before peerd ran on this node.")]
     started_at: Annotated[AwareDatetime, Field(description="By its node's clock, in UTC.")]
     seconds: Annotated[

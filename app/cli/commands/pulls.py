@@ -160,6 +160,7 @@ def _layers(pull: Pull) -> str:
     remarks = [
         None if pull.state == "complete" else pull.state,
         "before peerd ran" if pull.before_peerd else None,
+        "stale tag" if pull.stale_tag else None,
         pull.error,
         sources,
     ]
