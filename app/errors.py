@@ -46,7 +46,13 @@ warning that every pod can then pull the images that the node's credential can a
 
 
 class PeerdError(Exception):
-    """Base of the errors with which a request for content can fail."""
+    """Base of the errors with which a request for content can fail.
+
+    `why_not_served` is set if upstream has failed, and says why the client could not be served without it. Every client
+    may read that text.
+    """
+
+    why_not_served: str | None = None
 
 
 class SourceError(PeerdError):

@@ -448,6 +448,7 @@ def _explained(error: PeerdError, denied: Denied | None) -> PeerdError:
     copy = anew(error)
     if denied is not None:
         copy.args = (f"{error}; {denied}",)
+        copy.why_not_served = str(denied)
     return copy
 
 

@@ -17,7 +17,17 @@ from app.content.manifest_document import BlobDescriptor
 from app.content.source import Content
 from app.download.fill import Fill
 from app.download.wait_cause import WaitCause
-from app.errors import ContentUnknown, LoginWanted, PeerdError, UpstreamDenied, UpstreamForbidden, UpstreamUntrusted
+from app.errors import (
+    ContentUnknown,
+    LoginWanted,
+    PeerdError,
+    UpstreamDenied,
+    UpstreamDown,
+    UpstreamForbidden,
+    UpstreamLimited,
+    UpstreamUnavailable,
+    UpstreamUntrusted,
+)
 from app.observability.metrics import Metrics
 from app.pull_tracker.commands import CommandPulls
 from app.pull_tracker.open_pull import REFUSED, ContainerdRequest, OpenPull
@@ -42,6 +52,9 @@ _ERRORS: tuple[tuple[type[BaseException], str], ...] = (
     (UpstreamDenied, REFUSED),
     (UpstreamForbidden, "the node may not ask the registry"),
     (UpstreamUntrusted, "the node does not trust the registry's certificate"),
+    (UpstreamLimited, "the registry is rate-limiting"),
+    (UpstreamDown, "the registry is down or unreachable"),
+    (UpstreamUnavailable, "the registry gave no usable response"),
     (PeerdError, "no source sent the image"),
     (BodyBrokenOff, "no source sent the rest of a layer"),
 )
@@ -128,7 +141,7 @@ class Pulls:
         except LoginWanted:
             raise
         except (PeerdError, BodyBrokenOff) as raised:
-            error = next(text for kind, text in _ERRORS if isinstance(raised, kind))
+            error = _text_of(raised)
             raise
         finally:
             self._tracker.end(request, time.time(), error)
@@ -216,6 +229,12 @@ class Pulls:
         _log(pull)
         for follower in self._followers:
             follower(pull)
+
+
+def _text_of(error: PeerdError | BodyBrokenOff) -> str:
+    """Return what has failed, and for an outage, why the node could not take the registry's place."""
+    text = next(text for kind, text in _ERRORS if isinstance(error, kind))
+    return f"{text}; {error.why_not_served}" if isinstance(error, PeerdError) and error.why_not_served else text
 
 
 def _log(pull: Pull) -> None:

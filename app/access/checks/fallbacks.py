@@ -67,7 +67,7 @@ class Fallbacks:
         - A fallback with a version that may be served only while upstream is down.
         - A fallback that raises a 401, to ask the client to log in.
         - A fallback that raises upstream's error once the request's `timeout_seconds` have passed.
-        - The reason for the denial.
+        - The reason why the client's own identity is denied.
         """
         silent_seconds = request.silent_seconds
         only_in_outage: list[Fallback[ContentVersion[T]]] = []
@@ -84,7 +84,9 @@ class Fallbacks:
                 consulted[key] = await self._consult(request, key)
             known = replace(consulted[key], is_public=version.is_public)
             if isinstance(allowed := await self._decide(request, key, identity, known), Denied):
-                denied = allowed if denied is Denied.UNKNOWN else denied
+                # The denial of another identity would hide that the client's own credential is merely unknown.
+                is_own = identity.plain == request.client.plain
+                denied = allowed if is_own and denied is Denied.UNKNOWN else denied
                 continue
             if version.usable_until <= time.time():
                 denied = Denied.STALE
