@@ -115,6 +115,11 @@ class KeeperVersions:
         """Return whether upstream has confirmed the digest of a listed image to any of the nodes that keep it."""
         return any(one.was_named for one in await self.of_keepers(goal))
 
+    async def last_pulled(self, tag: ManifestInRegistry) -> SeenVersion | None:
+        """Return the registry's newest answer for a tag, if some node's containerd has that image; otherwise None."""
+        found = await self._manifests.last_pulled(tag)
+        return found and SeenVersion(str(found.digest), found.seen_at, was_named=True)
+
     def _of_this_platform(self) -> frozenset[str]:
         """Return the nodes that advertise the same platform as this node."""
         return self.list.advertisements.nodes(AdvertisementKind.PLATFORM.about(str(Platform.here())))

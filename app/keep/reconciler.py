@@ -19,7 +19,7 @@ from app.errors import NotCached, PeerdError
 from app.keep.formats import AdvertisementKind
 from app.keep.goal import Goal, GoalProgress
 from app.keep.keep_list.kept_list import KeptList
-from app.keep.rules import Deleted, Outage, UpstreamState
+from app.keep.rules import Deleted, Followed, Outage, UpstreamState
 from app.prepare.layers import Unsuitable
 from app.prepare.unpacking import Unpacker, UnpackTarget
 
@@ -40,6 +40,7 @@ failing request itself, and a short pause would put much load on upstream.
 
 _NOTES: dict[type[UpstreamState], str] = {
     Deleted: "upstream has deleted it, so it exists only in the cluster",
+    Followed: "this node has no credential for it, so it keeps the version that pods have pulled",
     Outage: "upstream does not answer, so a newer version would not be noticed",
 }
 

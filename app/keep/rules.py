@@ -63,6 +63,16 @@ class Deleted:
 
 
 @dataclass(frozen=True, slots=True)
+class Followed:
+    """The image needs a credential that this node lacks, so `version` is what pods have pulled with their own secrets.
+
+    The node cannot tell whether the registry still has that version.
+    """
+
+    version: SeenVersion
+
+
+@dataclass(frozen=True, slots=True)
 class LookupFailed:
     """The request to upstream has failed for another reason than an outage or a deletion, such as a denial.
 
@@ -73,7 +83,7 @@ class LookupFailed:
     version: SeenVersion | None = None
 
 
-UpstreamState = Resolved | Outage | Deleted | LookupFailed
+UpstreamState = Resolved | Outage | Deleted | Followed | LookupFailed
 """The result of asking upstream about a goal.
 
 In each case, `version` is the version to keep. None means that the node keeps whichever version it has.
@@ -103,7 +113,7 @@ class SyncStep(Enum):
     """Download as a client would: from any source, after upstream has authorized the request."""
 
     COPY_FROM_PEERS = auto()
-    """Copy from other nodes, because upstream is down or has deleted the content. See `Via.COPY`."""
+    """Copy from other nodes, because this node cannot get the content from upstream. See `Via.COPY`."""
 
 
 def next_step(copy: CopyState, upstream_state: UpstreamState) -> SyncStep:
@@ -111,7 +121,7 @@ def next_step(copy: CopyState, upstream_state: UpstreamState) -> SyncStep:
     match copy, upstream_state:
         case CopyState.MISSING | CopyState.DAMAGED, Resolved() | LookupFailed():
             return SyncStep.DOWNLOAD
-        case CopyState.MISSING | CopyState.DAMAGED, Outage() | Deleted():
+        case CopyState.MISSING | CopyState.DAMAGED, Outage() | Deleted() | Followed():
             return SyncStep.COPY_FROM_PEERS
         case CopyState.UNAUTHORIZED, Resolved():
             return SyncStep.DOWNLOAD

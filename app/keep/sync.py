@@ -17,6 +17,7 @@ from app.keep.kinds.base import stored_names
 from app.keep.rules import (
     CopyState,
     Deleted,
+    Followed,
     LookupFailed,
     Resolved,
     SeenVersion,
@@ -134,7 +135,8 @@ class Syncer:
             progress.access = replace(last, repeat_after=last.repeat_after - 1)
             return
         progress.access = await self._context.readiness.check(copy, partial(content.pull, kept_copy))
-        if isinstance(progress.access, Servable) and progress.access.is_public:
+        is_public = isinstance(progress.access, Servable) and progress.access.is_public
+        if is_public and not isinstance(progress.upstream_state, Followed):
             self._kept_copies.note_public(content.goal.id)
 
     # Downloading
@@ -166,14 +168,18 @@ class Syncer:
         """Before `new` replaces a complete older version, simulate pulls of it, which collects their facts.
 
         If some of the pulls fail while upstream is down, raise UpstreamUnavailable, so that the old version stays kept.
-        If upstream responds, `new` is kept anyway. Otherwise the node might never move to the new version.
+        If upstream responds, `new` is kept anyway. Otherwise the node might never move to the new version. A node
+        without a credential keeps the old version until some client may read the new one.
         """
         old = self._kept_copies.whole(content.goal.id)
-        if old is None or old.version == new.version or not isinstance(upstream_state, Resolved):
+        if old is None or old.version == new.version or not isinstance(upstream_state, Resolved | Followed):
             return
         copy = await content.as_copy(new, upstream_state)
         access = await self._context.readiness.check(copy, partial(content.pull, new))
-        if (isinstance(access, Unservable) or access.may_widen) and await content.is_at_upstream() is None:
+        if isinstance(upstream_state, Followed):
+            if isinstance(access, Unservable):
+                raise ContentError(f"the version that pods have pulled is closed: {access.reason}")
+        elif (isinstance(access, Unservable) or access.may_widen) and await content.is_at_upstream() is None:
             raise UpstreamUnavailable("upstream has stopped answering before the new version was ready for all clients")
 
     async def _parts(self, content: KeptContent, upstream_state: UpstreamState, via: Via) -> dict[str, int]:

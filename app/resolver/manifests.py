@@ -194,6 +194,14 @@ class Manifests:
                 return one
         return None
 
+    async def last_pulled(self, location: ManifestInRegistry) -> Resolution | None:
+        """Return the newest answer that any node has heard for a tag, if some node's containerd has that image."""
+        name = _name(location)
+        if (answer := await self.answers.newest(name)) is None or answer.digest is None:
+            return None
+        pulled = await self._resolver.known(Name.of_pulled(name), thorough=True)
+        return answer if any(map(answer.agrees_with, pulled)) else None
+
     def _in_containerd(self, tag: Name, *, was_named: bool) -> list[Name]:
         """Return the names under which containerd's images count for a tag.
 

@@ -7,7 +7,7 @@ import time
 from contextlib import nullcontext, suppress
 from dataclasses import replace
 
-from app.access.background.readiness import CheckedCopy, DryRunClient
+from app.access.background.readiness import ACCEPTED_BEFORE, CheckedCopy, DryRunClient
 from app.access.checks.tags import Staleness
 from app.access.repositories import scope_of
 from app.access.rules.decision import Identity, is_refusal, is_unanswered, outcome_of
@@ -22,7 +22,16 @@ from app.errors import ContentUnknown, PeerdError
 from app.keep.formats import KeptCopy
 from app.keep.goal import Goal, GoalProgress
 from app.keep.kinds.base import KeepContext, KeptContent, check_kept
-from app.keep.rules import Deleted, LookupFailed, Outage, Resolved, SeenVersion, UpstreamState, version_to_keep
+from app.keep.rules import (
+    Deleted,
+    Followed,
+    LookupFailed,
+    Outage,
+    Resolved,
+    SeenVersion,
+    UpstreamState,
+    version_to_keep,
+)
 
 PARTS_INTERVALS = 10
 """Every PARTS_INTERVALS-th check of a kept image also asks upstream whether it still has each manifest and blob.
@@ -99,7 +108,7 @@ class KeptImage(KeptContent):
             await self._versions.check_parts(self._image, version)
 
     async def _without_upstream(self, progress: GoalProgress, error: PeerdError) -> UpstreamState:
-        """Classify a failed request to upstream, and return `Outage`, `Deleted` or `LookupFailed`.
+        """Classify a failed request to upstream, and return any state but `Resolved`.
 
         The result has the version to keep. Raises `error` if no node knows a version.
         """
@@ -108,16 +117,39 @@ class KeptImage(KeptContent):
         kept = await self._kept_versions(progress)
         version = version_to_keep(kept, await self._last_seen() if may_be_lost and not kept else None)
         if version is None:
-            raise error
+            if (followed := await self._followed(error, None)) is None:
+                raise error
+            return followed
         is_denied = is_refusal(error) and outcome_of(error) is Outcome.DENIED
         if is_denied and await self._access.is_kept_as_public(self._at(version.version).location):
             # Docker Hub and Quay respond with 401 for a deleted repository.
             return Deleted(version, is_confirmed=False)
         if not may_be_lost or not await self._is_lost(version, is_missing=is_missing):
-            return LookupFailed(error, version)
+            return await self._followed(error, version if kept else None) or LookupFailed(error, version)
         if not is_missing and not self._was_deleted(version):
             return Outage(version)
         return Deleted(version, is_confirmed=is_missing)
+
+    async def _followed(self, error: PeerdError, kept: SeenVersion | None) -> Followed | None:
+        """Return the version that pods have pulled, if this node has no credential to ask for the image itself.
+
+        `kept` is the listed digest, or the newest version that any node keeps. Only the registry's response to a pod
+        moves the tag, and only once some containerd has that image, because the node can download no missing layer.
+        """
+        location = self._image.location
+        is_locked_out = self._context.pull_through and (is_refusal(error) or is_unanswered(error))
+        if not is_locked_out or await self._has_credential():
+            return None
+        versions = [kept] if kept else []
+        if self._image.digest is None and (pulled := await self._versions.last_pulled(location)) is not None:
+            versions.append(pulled)
+        if (version := version_to_keep(versions, None)) is None:
+            return None
+        try:
+            await self._access.find_manifest_copy(replace(self._at(version.version).location, peers_only=True))
+        except PeerdError:
+            return None
+        return Followed(version)
 
     async def _kept_versions(self, progress: GoalProgress) -> list[SeenVersion]:
         if (digest := self._image.digest) is not None:
@@ -202,6 +234,8 @@ class KeptImage(KeptContent):
     async def as_copy(self, kept_copy: KeptCopy, upstream_state: UpstreamState) -> CheckedCopy:
         """Return the input for the readiness check, which simulates pulls of the image without upstream."""
         image = self._at(kept_copy.version).location
+        if isinstance(upstream_state, Followed):
+            return self._copy(kept_copy, upstream_state, scope_of(image), [ACCEPTED_BEFORE], image)
         roles = await self._login.roles(
             image, is_missing=isinstance(upstream_state, Deleted) and upstream_state.is_confirmed
         )
