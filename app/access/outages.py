@@ -9,8 +9,8 @@ One record for each host, `_HostHealth`, saves later requests from waiting as lo
 responses to its own credential. So its timeout shortens the wait of other clients only if the probe is silent too.
 
 containerd asks the registry itself before it accepts a stale tag, because it may have a route that this node lacks. The
-record also says whether containerd has timed out there, so that not every pull has to. And it says which clients have
-just got a 429, so that the rest of their pulls adds nothing to the registry's load.
+record also says whether containerd has timed out there, so that not every pull has to. After that, and after a 429,
+only the first request of a pull goes to the registry. The others would add to its load, or to the pod's wait.
 """
 
 import asyncio
@@ -81,8 +81,8 @@ REUSE_SECONDS = 5.0
 """After a fallback was served, an identical request gets that fallback for at most this long, without a new request to
 upstream."""
 
-LIMITED_SECONDS = 30.0
-"""After a 429, the rest of the client's pull gets its fallbacks for this long, without asking the registry."""
+PULL_SECONDS = 30.0
+"""How long the failure of one request may stand for the rest of its pull."""
 
 REMEMBERED_MAX, CLIENTS_PER_HOST_MAX = 4096, 64
 
@@ -153,11 +153,12 @@ class _Unanswered:
     Attributes:
         waited_seconds: the longest wait without a response. A slow failure counts as the longest possible wait, and as
             an infinite one if it has proved an outage.
-        limited_at: when the client last got a 429.
+        of_pull: the failure that stands for the rest of the client's pull, until `pull_ends_at`.
     """
 
     waited_seconds: float = 0.0
-    limited_at: float = -math.inf
+    of_pull: PeerdError | None = None
+    pull_ends_at: float = -math.inf
 
 
 @dataclass(slots=True)
@@ -202,9 +203,14 @@ class _HostHealth:
         before = self.of(waiter)
         self.clients[waiter.client] = replace(before, waited_seconds=max(seconds, before.waited_seconds))
 
-    def note_limit(self, waiter: Waiter, now: float) -> None:
-        """Record that a lookup has ended with a 429."""
-        self.clients[waiter.client] = replace(self.of(waiter), limited_at=now)
+    def begin_pull(self, waiter: Waiter) -> None:
+        """Forget the failure of the client's last pull, which must not be taken for that of the new one."""
+        if waiter.client in self.clients:
+            self.clients[waiter.client] = _Unanswered(self.of(waiter).waited_seconds)
+
+    def spare_rest_of_pull(self, waiter: Waiter, failure: PeerdError, now: float) -> None:
+        """Let a lookup's failure stand for the client's next requests, unless they begin a new pull."""
+        self.clients[waiter.client] = replace(self.of(waiter), of_pull=failure, pull_ends_at=now + PULL_SECONDS)
 
 
 type FindFallback[T] = Callable[[], Coroutine[Any, Any, Fallback[T] | Denied | None]]
@@ -286,7 +292,7 @@ class OutageDetector:
         fallback: Fallback[T] | None
         if not waiter.must_ask and (served := self._served.get(waiter.request)) is not None:
             fallback, reason = served
-        elif (spared := await self._within_limit(waiter, location, find_fallback)) is not None:
+        elif (spared := await self._without_asking(waiter, location, find_fallback)) is not None:
             fallback, reason = spared
         else:
             progress = self._progress.get(waiter.client) or LookupProgress(self._clock)
@@ -302,6 +308,8 @@ class OutageDetector:
                 if fallback is None or not gives_up:
                     return await asyncio.shield(asking)
                 reason = UpstreamUnavailable(f"{location.host} does not answer")
+                if self.has_containerd_timed_out(location):
+                    self._health(location).spare_rest_of_pull(waiter, anew(reason), self._clock())
             except asyncio.CancelledError as error:
                 if fallback is None and isinstance(cause_of(error), ClientLeft):
                     asking.cancel()
@@ -319,21 +327,19 @@ class OutageDetector:
                 asyncio.get_running_loop().call_later(self._served.ttl + 0.1, self._served.expire)
         return await fallback.serve(reason)
 
-    async def _within_limit[T](
+    async def _without_asking[T](
         self, waiter: Waiter, location: Requested, find_fallback: FindFallback[T]
     ) -> tuple[Fallback[T], PeerdError] | None:
-        """Return the fallback, and the reason for it, if the request's pull has just got a 429. None means to ask.
+        """Return the fallback, and the reason for it, if an earlier failure stands for this request; otherwise None.
 
-        A manifest without a fallback gets the 429 again. A blob does not, because Docker Hub limits only manifests.
+        Without a fallback, that failure is raised for a manifest. A blob is tried, as Docker Hub limits only manifests.
         """
-        health = self._hosts.get(location.host)
-        if (
-            not waiter.continues_pull
-            or health is None
-            or self._clock() > health.of(waiter).limited_at + LIMITED_SECONDS
-        ):
+        if not waiter.continues_pull or (health := self._hosts.get(location.host)) is None:
             return None
-        reason, found = UpstreamLimited(f"{location.host} keeps answering 429"), await find_fallback()
+        earlier = health.of(waiter)
+        if earlier.of_pull is None or self._clock() > earlier.pull_ends_at:
+            return None
+        reason, found = anew(earlier.of_pull), await find_fallback()
         if isinstance(found, Fallback):
             return None if found.needs_outage else (found, reason)
         if isinstance(location, ManifestInRegistry):
@@ -351,13 +357,16 @@ class OutageDetector:
             if progress.responded_at >= began:
                 self._hosts.pop(location.host, None)
 
+        if not waiter.continues_pull and (health := self._hosts.get(location.host)) is not None:
+            health.begin_pull(waiter)
         follow(progress)
         began = self._clock()
         try:
             value = await ask()
         except NoUsableResponse as failure:
             if isinstance(failure.error, UpstreamLimited):
-                self._health(location).note_limit(waiter, self._clock())
+                limit = UpstreamLimited(f"{location.host} keeps answering 429")
+                self._health(location).spare_rest_of_pull(waiter, limit, self._clock())
             if self._clock() - began > PROBE_SECONDS:
                 self._health(location).note_wait(waiter, math.inf if failure.is_outage else BACKGROUND_SECONDS)
             raise
