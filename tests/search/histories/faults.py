@@ -59,7 +59,7 @@ FAULTS = {
     "containerd-is-sent-to-a-silent-registry": _fault(
         4,
         {"list open/app:1", "tried in: hangs"},
-        ("access/checks/tags.py", "is_last_resort or is_kept)", "is_last_resort)"),
+        ("access/checks/tags.py", "is_last_resort or is_kept or", "is_last_resort or"),
     ),
     "page-is-a-new-version": _fault(
         3, {"list files/data:1", "outage page"}, ("content/login_pages.py", "may_be_html=not files", "may_be_html=True")
@@ -263,6 +263,20 @@ FAULTS = {
             "UpstreamUnavailable | SourceLied",
         ),
     ),
+    "each-pod-waits-for-a-silent-registry": _fault(
+        9, {"starts", "tried in: drops packets"}, ("access/checks/tags.py", " or is_in_vain)", ")")
+    ),
+    "containerd-never-tries-again": _fault(
+        9,
+        {"starts", "tried in: drops packets"},
+        ("access/outages.py", "CONTAINERD_RETRY_SECONDS = 180.0", "CONTAINERD_RETRY_SECONDS = math.inf"),
+    ),
+    "each-layer-adds-to-a-rate-limit": _fault(
+        9, {"starts", "tried in: 429"}, ("access/outages.py", "\nPULL_SECONDS = 30.0", "\nPULL_SECONDS = -1.0")
+    ),
+    "keeper-needs-a-credential": _fault(
+        9, {"starts", "expect_kept"}, ("keep/kinds/image.py", "if not is_locked_out or", "if True or")
+    ),
     "tag-is-remembered": _fault(
         10,
         {"parity", "push"},
@@ -385,6 +399,10 @@ FOUND_BY = {
     "late-plugin-does-not-count": "plugin-ends-after-the-pull",
     "token-server-is-not-probed": "only-the-token-server-is-down",
     "firewall-denies-a-tag": "firewall-blocks-the-nodes",
+    "each-pod-waits-for-a-silent-registry": "pods-queue-at-a-silent-registry",
+    "containerd-never-tries-again": "pods-queue-at-a-silent-registry",
+    "each-layer-adds-to-a-rate-limit": "pods-start-during-a-rate-limit",
+    "keeper-needs-a-credential": "private-image-is-kept-without-a-node-credential",
     "tag-is-remembered": "tag-of-an-open-registry-moves",
     "pull-by-digest-asks-nobody": "secret-is-revoked-before-a-pull-by-digest",
     "verdict-lasts-five-minutes": "layer-is-read-after-its-verdict-has-expired",

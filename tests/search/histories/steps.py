@@ -358,8 +358,13 @@ class _Pods:
             (2, lambda: [self._start(one, tag) for one in self._nodes]),
             (3, lambda: self._forgery(node)),
             (1, lambda: [self._start(node, tag), Step("list", (ALL, tag, None, 1), 9)]),
+            (2, lambda: self._keep_what_runs(node, tag)),
         ]
         return self._one_of(kinds)
+
+    def _keep_what_runs(self, node: str, tag: str) -> list[Step]:
+        pulled = replace(self._start(node, tag), seconds=4)
+        return [pulled, Step("list", (ALL, tag, None, 2)), Step("expect_kept", (tag,)), Step("replace", (node,), 9)]
 
     def at_any_time(self) -> list[Step]:
         node = self._rng.choice(self._nodes)
@@ -368,6 +373,7 @@ class _Pods:
             (4, lambda: [self._start_again(node)]),
             (4, lambda: [self._start_again(node), Step("replace", (used,), 6)]),
             (1, lambda: [Step("start_pod", (node, self._reader(new := self._rng.choice(self._tags)), new), 4)]),
+            (1, lambda: [self._start_again(node), Step("idle", (), 250), self._start_again(node)]),
             (1, lambda: [Step("restart", (used,), 6)]),
             (1, lambda: [Step("remove_image", (used, tag), 2)]),
             (1, lambda: [self._theft()]),

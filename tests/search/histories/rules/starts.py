@@ -1,5 +1,6 @@
 """Rule 9, which is the table of docs/outages.md for images; and rules 0 and 1 for the histories about starts."""
 
+import math
 import time
 from dataclasses import dataclass, replace
 from enum import Enum
@@ -20,6 +21,9 @@ AFTERMATH_SECONDS = 3.0
 
 QUICK_PULL_SECONDS = 8.0
 """If requests fail at once, a node needs about a second to notice that, for each of containerd's first attempts."""
+
+TRUSTED_SECONDS, RETRY_SECONDS = 120.0, 240.0
+"""After containerd's timeout, it is spared the registry for at least the first time, and at most the second."""
 
 _PUBLIC_PARTS = {digest for one in HONEST.values() if one.repository not in READERS for digest in one.parts}
 
@@ -64,6 +68,8 @@ class Starts:
         """The layers that containerd has got from its node, and has discarded."""
         self._with_past_pulls: set[str] = set()
         """The parts of all images that were pulled without peerd."""
+        self._timed_out_at: dict[Machine, float] = {}
+        """When a pull has last ended in which containerd had timed out for a tag, since the node has started."""
         self.aftermath_seconds = AFTERMATH_SECONDS + 2 * world.plugin_seconds
         """The plugin may first have to end its run for another repository."""
 
@@ -97,12 +103,14 @@ class Starts:
     def note_restart(self, machine: Machine) -> None:
         """Layers that were only in its memory are gone."""
         self.interrupt(machine)
+        self._timed_out_at.pop(machine, None)
         self._cached[machine] = {digest for digest in self._cached[machine] if machine.data_file(digest).exists()}
 
     def forget(self, machine: Machine) -> None:
         """A new machine has taken its name."""
         self._pulled = [replace(one, machine=None) if one.machine is machine else one for one in self._pulled]
         self._cached[machine] = set()
+        self._timed_out_at.pop(machine, None)
 
     def _is_over(self, pulled: _Pulled) -> bool:
         return time.monotonic() >= pulled.at + self.aftermath_seconds
@@ -118,6 +126,8 @@ class Starts:
         if "everybody" in client_groups or ("nodes" in client_groups and machine.has_credential):
             rows[Row.KEPT] = None
         pulled = [one for one in self._pulled if one.image is image and self._is_over(one)]
+        if "accepted" in client_groups and any(one.secret and one.secret == pull.visit.user for one in pulled):
+            rows[Row.KEPT] = None
         if not any(self._has(one) for one in pulled):
             return rows
         if image.repository not in READERS:
@@ -164,6 +174,40 @@ class Starts:
             if has_started or 0 in pull.statuses:
                 raise Violation(9, f"{what}, but no node has that image, so the pull must end with an error")
             counts[Row.MISSING.value] += 1
+
+    def check_timeouts(self, pull: Pull, began: float, *, is_promised: bool) -> None:
+        """Only the first pod waits for a registry that drops packets, but containerd tries it again within minutes."""
+        if self._upstream.outage != DROPS:
+            return
+        machine = pull.visit.machine
+        since = began - self._timed_out_at.get(machine, -math.inf)
+        what = f"{since:.0f} s after containerd's timeout, the pull of {pull.image.tag} by {pull.visit}"
+        if is_promised and since < TRUSTED_SECONDS:
+            if pull.timeouts:
+                raise Violation(9, f"{what} has waited for the registry again")
+            self._world.counts["a later pod has not waited for a silent registry"] += 1
+        if since > RETRY_SECONDS and not (pull.timeouts or pull.image.tag in machine.listed):
+            raise Violation(9, f"{what} has got a stale tag, although containerd might reach the registry")
+        if pull.has_timed_out_for_tag:
+            self._timed_out_at[machine] = time.monotonic()
+
+    def check_load(self, pull: Pull, limited: int) -> None:
+        """A pull adds one request for each identity to a rate limit. Keepers send requests of their own."""
+        machine = pull.visit.machine
+        identities = (1 + pull.has_sent_secret) * (1 + machine.has_credential)
+        if limited > identities and not machine.listed and not pull.image.foreign:
+            raise Violation(9, f"the pull of {pull.image.tag} by {pull.visit} has cost {limited} requests with 429")
+        self._world.counts["a pull has met a rate limit"] += bool(limited)
+
+    def check_kept(self, image: Version) -> None:
+        """A listed image needs no node credential if a pod has pulled it with its secret."""
+        is_pulled = any(one.image is image and one.secret and self._has(one) for one in self._pulled)
+        if self._upstream.outage or not (is_pulled and all(image.tag in one.listed for one in self._machines)):
+            return
+        if not any(image in one.ready() for one in self._machines):
+            states = {one.name: [(report.state, report.why) for report in one.reports()] for one in self._machines}
+            raise Violation(9, f"a pod has pulled {image.tag}, but it does not become ready: {states}")
+        self._world.counts["an image that a pod has pulled is kept"] += 1
 
     def _was_hidden_from_node(self, pull: Pull, seconds: float) -> bool:
         """Whether a pull has got only the 404 with which the registry has just denied the node credential."""

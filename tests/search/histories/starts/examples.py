@@ -4,7 +4,7 @@ from typing import Any
 
 from tests.search.histories.history import ALL, History, Step
 from tests.search.histories.starts.catalog import BLUE, CLOUD, FORGERIES, FREE, KUBELET, OPEN, RED, forged_tag
-from tests.search.histories.upstream import FIREWALL, HANGS, NO_TOKENS
+from tests.search.histories.upstream import DROPS, FIREWALL, HANGS, NO_TOKENS
 
 
 def _history(*steps: Step, nodes: str = "abc", with_credential: str = "", refusal: int = 401, **more: Any) -> History:
@@ -72,6 +72,25 @@ EXAMPLES = {
         _start("a", "alice", f"{RED}:2"),
         Step("list", (ALL, f"{BLUE}:2", None, None), 9),
         with_credential="a",
+    ),
+    "pods-queue-at-a-silent-registry": _history(
+        _start("a", None, f"{OPEN}:1"),
+        _start("a", "alice", f"{RED}:all"),
+        Step("outage", (DROPS,), 2),
+        _start("b", None, f"{OPEN}:1"),
+        _start("b", "alice", f"{RED}:all"),
+        Step("idle", (), 250),
+        _start("b", None, f"{OPEN}:1"),
+        has_tokens=True,
+    ),
+    "pods-start-during-a-rate-limit": _history(
+        _start("a", None, f"{OPEN}:1"), _start("a", "alice", f"{RED}:all"), has_tokens=True, tried_in=("429",)
+    ),
+    "private-image-is-kept-without-a-node-credential": _history(
+        _start("a", "alice", f"{RED}:all"),
+        Step("list", (ALL, f"{RED}:all", None, 2)),
+        Step("expect_kept", (f"{RED}:all",)),
+        Step("replace", ("a",), 9),
     ),
     "firewall-blocks-the-nodes": _history(_start("a", None, f"{OPEN}:1"), nodes="ab", tried_in=(FIREWALL,)),
     "only-the-token-server-is-down": _history(

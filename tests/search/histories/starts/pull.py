@@ -1,12 +1,15 @@
 """One pull of containerd, with peerd's `hosts.toml`: the node, the registry, and the node again."""
 
+import asyncio
 from typing import Any
 
 from tests.search.histories.clients import ask, log_in, tag_path
 from tests.search.histories.machine import Machine
 from tests.search.histories.rules.violations import Visit
-from tests.search.histories.upstream import Reply, login
+from tests.search.histories.upstream import DROPS, Reply, login
 from tests.search.histories.versions import HOST, Version
+
+DIAL_SECONDS = 30.0
 
 
 class Pull:
@@ -16,6 +19,7 @@ class Pull:
         has_sent_secret: whether the node has challenged it.
         from_node: the digests that the node has sent.
         statuses: all of the node's.
+        timeouts: how often containerd has waited DIAL_SECONDS for the registry.
     """
 
     def __init__(self, world: Any, machine: Machine, user: str | None, image: Version, *, in_pod: bool = False) -> None:
@@ -25,6 +29,8 @@ class Pull:
         self.has_sent_secret = False
         self.from_node: set[str] = set()
         self.statuses: list[int] = []
+        self.timeouts = 0
+        self.has_timed_out_for_tag = False
         self._logins: dict[str, dict[str, str]] = {}
         """By `Cache-Control`, because containerd logs in separately at each entry of `hosts.toml`."""
 
@@ -32,7 +38,9 @@ class Pull:
         """Get all that containerd lacks of the image, and return whether that has worked."""
         containerd, image = self.visit.machine.containerd, self.image
         get = self._get_from_registry if is_past_node else self._get
-        if not await get("HEAD", tag_path(image.tag), image.id):
+        is_resolved = await get("HEAD", tag_path(image.tag), image.id)
+        self.has_timed_out_for_tag = self.timeouts > 0
+        if not is_resolved:
             return False
         for digest in image.parts:
             if containerd.is_unpacked(image, digest):
@@ -51,6 +59,9 @@ class Pull:
         )
 
     async def _get_from_registry(self, _method: str, path: str, _digest: str) -> bool:
+        if self._world.upstream.outage == DROPS:
+            self.timeouts += 1
+            await asyncio.sleep(DIAL_SECONDS)
         return self._world.upstream.answer(path, self.visit.user and login(self.visit.user)).status == 200
 
     async def get_from_node(self, method: str, path: str, digest: str, cache_control: str) -> bool:

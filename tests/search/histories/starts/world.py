@@ -8,10 +8,11 @@ from tests.search.histories.history import History, Step
 from tests.search.histories.machine import QUICK_KEEPING, Options
 from tests.search.histories.rules.starts import Starts
 from tests.search.histories.starts.catalog import CATALOG, FORGED, KUBELET, READERS, UNUSED_SECRET
-from tests.search.histories.starts.pull import Pull
+from tests.search.histories.starts.pull import DIAL_SECONDS, Pull
 from tests.search.histories.world import Counts, World
 
 LAST_PULLS_MAX = 6
+KEEP_SECONDS = 20.0
 
 
 class WorldOfStarts(World):
@@ -70,8 +71,12 @@ class WorldOfStarts(World):
         pull = Pull(self, self.machines[name], self.user(person), CATALOG[tag])
         self._tried[person, tag] = None
         rows, began = self.starts.rows_for(pull), time.monotonic()
+        limited = self.upstream.limited[name]
         has_started = await pull.run()
-        self.starts.check_start(pull, rows, time.monotonic() - began, has_started=has_started)
+        seconds = time.monotonic() - began - pull.timeouts * DIAL_SECONDS
+        self.starts.check_start(pull, rows, seconds, has_started=has_started)
+        self.starts.check_timeouts(pull, began, is_promised=None in rows.values())
+        self.starts.check_load(pull, self.upstream.limited[name] - limited)
         if has_started:
             pull.visit.machine.containerd.store(pull.image)
             self.starts.note_pull(pull, rows)
@@ -94,6 +99,11 @@ class WorldOfStarts(World):
 
     async def steal_in_pod(self, name: str, person: str | None, tag: str) -> None:
         await self.steal(name, person, tag, in_pod=True)
+
+    async def expect_kept(self, tag: str) -> None:
+        """Give the keepers time, and check that they have an image that a pod has pulled with its secret."""
+        await asyncio.sleep(KEEP_SECONDS)
+        self.starts.check_kept(CATALOG[tag])
 
     async def idle(self) -> None:
         """Only let the step's time pass."""
