@@ -13,6 +13,7 @@ from app.errors import (
     UpstreamDenied,
     UpstreamDown,
     UpstreamError,
+    UpstreamLimited,
     UpstreamUnavailable,
     UpstreamUnresolved,
     UpstreamUntrusted,
@@ -61,9 +62,16 @@ def test_response_ends_the_finding(result: int | UpstreamError) -> None:
     assert after(502, result).findings() == []
 
 
-def test_rate_limit_changes_nothing() -> None:
-    limited = UpstreamUnavailable("429", retry_after_seconds=1)
-    assert (len(after(limited).findings()), len(after(502, limited).findings())) == (0, 1)
+def test_busy_node_changes_nothing() -> None:
+    busy = UpstreamUnavailable("too many requests wait", retry_after_seconds=1)
+    assert (len(after(busy).findings()), len(after(502, busy).findings())) == (0, 1)
+
+
+def test_rate_limit_is_one_finding_until_the_next_response() -> None:
+    limited = UpstreamLimited("429 for team/secret", retry_after_seconds=1)
+    (finding,) = after(502, limited).findings()
+    assert (finding.subject, "rate-limiting" in finding.seen, "secret" in finding.line) == ("docker.io", True, False)
+    assert after(limited, 200).findings() == []
 
 
 def test_finding_needs_a_recent_failure_and_a_recent_client() -> None:
