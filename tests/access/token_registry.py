@@ -86,12 +86,13 @@ class TokenRegistry:
 
 @dataclass
 class Pull:
-    """One pull of containerd. It accepts all that the node would serve after the registry itself has failed."""
+    """One pull of containerd. By default, it accepts all that the node serves after the registry itself has failed."""
 
     node: Node | LocalNode
     repository: str
     secret: str | None = None
     registry: str = "reg.test"
+    cache_control: str = "max-stale"
     _login: dict[str, str] = field(default_factory=dict)
 
     def image(self, reference: str = "v1") -> Image | None:
@@ -109,7 +110,7 @@ class Pull:
 
     def ask(self, path: str, method: str = "GET") -> Reply:
         target = f"/v2/{self.repository}/{path}?ns={self.registry}"
-        headers = {"User-Agent": "containerd/v2.2.0", "Host": "localhost:5000", "Cache-Control": "max-stale"}
+        headers = {"User-Agent": "containerd/v2.2.0", "Host": "localhost:5000", "Cache-Control": self.cache_control}
         reply = self.node.ask(target, method=method, headers=headers | self._login)
         if reply.status == 401 and not self._login:
             secret = {"Authorization": self.secret} if self.secret else {}

@@ -5,7 +5,7 @@ from email.utils import format_datetime
 import pytest
 
 from app.content.requester import Requester
-from app.errors import UpstreamUnavailable
+from app.errors import UpstreamLimited, UpstreamUnavailable
 from app.upstream.messages import Hop, UpstreamResponse
 from app.upstream.policy.url import UpstreamUrl
 from app.upstream.source import UpstreamSource
@@ -206,3 +206,11 @@ async def test_api_limit_of_model_hub_does_not_block_files(source: UpstreamSourc
             await source.stat(file(f"{hub.url}/api/models/org/model"))
         assert error.value.retry_after_seconds == 300
         assert (await source.stat(file(f"{hub.url}/org/model/resolve/main/config.json"))).size == len(DATA)
+
+
+@pytest.mark.parametrize("headers", [{}, {"Retry-After": "1"}])
+async def test_operation_that_must_not_wait_ends_at_its_first_429(time: VirtualTime, headers: dict[str, str]) -> None:
+    replies = Replies(time, UpstreamResponse(429, headers), OK)
+    with pytest.raises(UpstreamLimited) as raised:
+        await time.retries().begin(waits_if_limited=False).send(HOP, replies)
+    assert (raised.value.was_sent, replies.replies) == (True, [OK])

@@ -58,7 +58,10 @@ class Limit(Enum):
 
     # An entry does not become ready
 
-    NO_CREDENTIAL = KEEPING, "To keep a gated model, or a private image that no pod has pulled, peerd needs a node credential"
+    NO_CREDENTIAL = (
+        KEEPING,
+        "To keep a gated model, or a private image that no pod has pulled, peerd needs a node credential",
+    )
     NO_LOGIN_FOR_URL = KEEPING, "peerd sends no credential for a kept URL"
     NO_SOURCE = RULES, "One node's containerd or cache still has all of it."
     INCOMPLETE = RULES, "If the tag's last version is incomplete, list the digest of another version."
