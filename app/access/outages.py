@@ -334,8 +334,10 @@ class OutageDetector:
 
         Without a fallback, that failure is raised for a manifest. A blob is tried, as Docker Hub limits only manifests.
         """
-        if not waiter.continues_pull or (health := self._hosts.get(location.host)) is None:
+        if (health := self._hosts.get(location.host)) is None:
             return None
+        if not waiter.continues_pull:
+            health.begin_pull(waiter)
         earlier = health.of(waiter)
         if earlier.of_pull is None or self._clock() > earlier.pull_ends_at:
             return None
@@ -357,8 +359,6 @@ class OutageDetector:
             if progress.responded_at >= began:
                 self._hosts.pop(location.host, None)
 
-        if not waiter.continues_pull and (health := self._hosts.get(location.host)) is not None:
-            health.begin_pull(waiter)
         follow(progress)
         began = self._clock()
         try:

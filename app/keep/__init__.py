@@ -58,7 +58,8 @@ First the node asks upstream. The result is a `rules.UpstreamState`:
     Resolved      Upstream names a version, which is the version to keep.
     Outage        Upstream is down. The version to keep is the newest that any keeper has. A model stays as it is.
     Deleted       404 for an image or one of its parts. Like Outage, but upstream is asked only every fifth interval.
-    LookupFailed  401 or 403; or 404 for a model, a file, or a private image on a node without a credential.
+    Followed      A private image on a node without a credential. The version to keep is the one that pods have pulled.
+    LookupFailed  Any other 401 or 403, or 404 for a model, a file, or a private image that no pod has pulled.
 
 The newest version is the version that upstream most recently reported as current. If no node keeps an image yet, the
 version to keep without upstream is the last version that any node has seen. For a file in an outage, `app.access` falls
@@ -66,12 +67,12 @@ back to the kept version, so the result is Resolved.
 
 Then the node inspects its copy of that version (`rules.CopyState`), and takes the `rules.next_step`:
 
-    copy           Resolved   Outage            Deleted           LookupFailed
-    ------------   --------   ---------------   ---------------   ------------
-    MISSING        DOWNLOAD   COPY_FROM_PEERS   COPY_FROM_PEERS   DOWNLOAD
-    DAMAGED        DOWNLOAD   COPY_FROM_PEERS   COPY_FROM_PEERS   DOWNLOAD
-    UNAUTHORIZED   DOWNLOAD   NOTHING           NOTHING           NOTHING
-    SOUND          NOTHING    NOTHING           NOTHING           NOTHING
+    copy           Resolved   Outage, Deleted, Followed   LookupFailed
+    ------------   --------   -------------------------   ------------
+    MISSING        DOWNLOAD   COPY_FROM_PEERS             DOWNLOAD
+    DAMAGED        DOWNLOAD   COPY_FROM_PEERS             DOWNLOAD
+    UNAUTHORIZED   DOWNLOAD   NOTHING                     NOTHING
+    SOUND          NOTHING    NOTHING                     NOTHING
 
 To inspect a complete copy, the node makes a *dry run*: it pulls the copy as each kind of client would without upstream
 (`app.access.background.readiness`). The first kind of client that succeeds is the copy's *client group*. If no client

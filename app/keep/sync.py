@@ -135,6 +135,7 @@ class Syncer:
             progress.access = replace(last, repeat_after=last.repeat_after - 1)
             return
         progress.access = await self._context.readiness.check(copy, partial(content.pull, kept_copy))
+        # A keeper that only follows pods was refused the image, whatever older facts say.
         is_public = isinstance(progress.access, Servable) and progress.access.is_public
         if is_public and not isinstance(progress.upstream_state, Followed):
             self._kept_copies.note_public(content.goal.id)
