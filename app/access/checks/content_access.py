@@ -274,7 +274,7 @@ class ContentAccess:
 
     @contextmanager
     def _timing_containerd(self, tag: ManifestInRegistry, staleness: Staleness) -> Iterator[None]:
-        """Tell the outage detector when containerd goes on to the registry, and when it comes back."""
+        """Tell the outage detector when containerd falls back to the registry, and when it returns."""
         if staleness is Staleness.ALWAYS:
             self.outages.note_containerd_returned(tag)
         try:
