@@ -76,6 +76,7 @@ SEPARATE_NODES_ALERTS = {
     "PeerdClusterSplit",
     "PeerdCorruptChunks",
     "PeerdMirrorPassedBy",
+    "PeerdRegistryUnavailable",
     "PeerdRequestsFailing",
     "PeerdUpstreamRefused",
     "PeerdUpstreamShareHigh",
