@@ -102,6 +102,7 @@ class AccessControl:
             tasks=tasks,
             ttl_seconds=min(settings.name_seconds, settings.verdict_seconds),
             clock=time.monotonic,
+            verdict_seconds=settings.verdict_seconds,
             peer_delay=peer_delay,
         )
         mode = Mode(settings.consent)

@@ -82,7 +82,7 @@ REUSE_SECONDS = 5.0
 upstream."""
 
 PULL_SECONDS = 30.0
-"""How long the failure of one request may stand for the rest of its pull."""
+"""How long the failure of one request may stand for the rest of its pull, unless verdicts last less long."""
 
 REMEMBERED_MAX, CLIENTS_PER_HOST_MAX = 4096, 64
 
@@ -208,9 +208,9 @@ class _HostHealth:
         if waiter.client in self.clients:
             self.clients[waiter.client] = _Unanswered(self.of(waiter).waited_seconds)
 
-    def spare_rest_of_pull(self, waiter: Waiter, failure: PeerdError, now: float) -> None:
+    def spare_rest_of_pull(self, waiter: Waiter, failure: PeerdError, until: float) -> None:
         """Let a lookup's failure stand for the client's next requests, unless they begin a new pull."""
-        self.clients[waiter.client] = replace(self.of(waiter), of_pull=failure, pull_ends_at=now + PULL_SECONDS)
+        self.clients[waiter.client] = replace(self.of(waiter), of_pull=failure, pull_ends_at=until)
 
 
 type FindFallback[T] = Callable[[], Coroutine[Any, Any, Fallback[T] | Denied | None]]
@@ -224,6 +224,7 @@ class OutageDetector:
         probe: tests whether the upstream of a location is down, with a timeout in seconds.
         tasks: owns the lookups that continue in the background.
         ttl_seconds: how long a fallback may be reused for identical requests. `REUSE_SECONDS` limits this time.
+        verdict_seconds: how long a verdict is fresh. No failure stands for a pull's later requests for longer.
         clock: returns the current time in seconds.
         peer_delay: returns how many seconds a live peer may currently need to respond.
     """
@@ -235,8 +236,10 @@ class OutageDetector:
         tasks: Tasks,
         ttl_seconds: float,
         clock: Callable[[], float],
+        verdict_seconds: float = math.inf,
         peer_delay: Callable[[], float] = lambda: 0.0,
     ) -> None:
+        self._pull_seconds = min(PULL_SECONDS, verdict_seconds)
         self._peer_delay = peer_delay
         self._send_probe = probe
         self._tasks = tasks
@@ -309,7 +312,7 @@ class OutageDetector:
                     return await asyncio.shield(asking)
                 reason = UpstreamUnavailable(f"{location.host} does not answer")
                 if self.has_containerd_timed_out(location):
-                    self._health(location).spare_rest_of_pull(waiter, anew(reason), self._clock())
+                    self._health(location).spare_rest_of_pull(waiter, anew(reason), self._clock() + self._pull_seconds)
             except asyncio.CancelledError as error:
                 if fallback is None and isinstance(cause_of(error), ClientLeft):
                     asking.cancel()
@@ -366,7 +369,7 @@ class OutageDetector:
         except NoUsableResponse as failure:
             if isinstance(failure.error, UpstreamLimited):
                 limit = UpstreamLimited(f"{location.host} keeps answering 429")
-                self._health(location).spare_rest_of_pull(waiter, limit, self._clock())
+                self._health(location).spare_rest_of_pull(waiter, limit, self._clock() + self._pull_seconds)
             if self._clock() - began > PROBE_SECONDS:
                 self._health(location).note_wait(waiter, math.inf if failure.is_outage else BACKGROUND_SECONDS)
             raise

@@ -118,7 +118,7 @@ class KeeperVersions:
     async def last_pulled(self, tag: ManifestInRegistry) -> SeenVersion | None:
         """Return the registry's newest answer for a tag, if some node's containerd has that image; otherwise None."""
         found = await self._manifests.last_pulled(tag)
-        return found and SeenVersion(str(found.digest), found.seen_at, was_named=True)
+        return None if found is None else SeenVersion(str(found.digest), found.seen_at, was_named=True)
 
     def _of_this_platform(self) -> frozenset[str]:
         """Return the nodes that advertise the same platform as this node."""

@@ -25,9 +25,10 @@ def hub(origin: Origin) -> TokenRegistry:
 
 
 @pytest.fixture
-def node(tmp_path: Path, hub: TokenRegistry) -> Iterator[LocalNode]:
-    """No verdict stays fresh, so each request needs the registry or a fallback."""
-    with local_node(tmp_path, *hub.options, "--consent-ttl", "0s", "--mirror-timeout", "25s") as node:
+def node(tmp_path: Path, hub: TokenRegistry, monkeypatch: pytest.MonkeyPatch) -> Iterator[LocalNode]:
+    """Nothing expires, however slow the machine is."""
+    monkeypatch.setattr("app.access.outages.PULL_SECONDS", math.inf)
+    with local_node(tmp_path, *hub.options, "--consent-ttl", "1h", "--mirror-timeout", "25s") as node:
         assert Pull(node, "red/app", ALICE).image() == IMAGE
         yield node
 
@@ -58,6 +59,16 @@ def test_next_pull_hears_a_denial_directly_after_a_rate_limit(node: LocalNode, h
     hub.locked.clear()
     del hub.rights[ALICE]
     assert [attempt(node, FIRST), attempt(node, LAST)] == [None, None]
+
+
+def test_rate_limit_stands_no_longer_than_a_verdict(tmp_path: Path, hub: TokenRegistry) -> None:
+    with local_node(tmp_path, *hub.options, "--consent-ttl", "0s") as node:
+        assert attempt(node, FIRST) == IMAGE
+        hub.locked.add(ALICE)
+        assert attempt(node, FIRST) is None
+        hub.locked.clear()
+        del hub.rights[ALICE]
+        assert attempt(node, LAST) is None
 
 
 def test_rate_limit_of_an_earlier_pull_is_not_reported_for_an_outage(node: LocalNode, hub: TokenRegistry) -> None:
@@ -112,9 +123,11 @@ def test_pull_with_a_stale_tag_is_marked(node: LocalNode, hub: TokenRegistry) ->
     ],
 )
 def test_failure_in_an_outage_names_its_cause(
-    node: LocalNode, hub: TokenRegistry, secret: str | None, reason: str
+    tmp_path: Path, hub: TokenRegistry, secret: str | None, reason: str
 ) -> None:
-    hub.is_down = True
-    reply = Pull(node, "red/app", secret).ask("manifests/v1")
-    assert json.loads(reply.body)["errors"][0]["message"].endswith(f"503; {reason}")
-    assert newest_pull(node)["error"] == f"the registry is down or unreachable; {reason}"
+    with local_node(tmp_path, *hub.options, "--consent-ttl", "0s") as node:
+        assert attempt(node, FIRST) == IMAGE
+        hub.is_down = True
+        reply = Pull(node, "red/app", secret).ask("manifests/v1")
+        assert json.loads(reply.body)["errors"][0]["message"].endswith(f"503; {reason}")
+        assert newest_pull(node)["error"] == f"the registry is down or unreachable; {reason}"
