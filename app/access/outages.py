@@ -284,6 +284,12 @@ class OutageDetector:
         health = self._hosts.get(location.host)
         return health is not None and self._clock() < health.containerd_timed_out_at + CONTAINERD_RETRY_SECONDS
 
+    def is_sparing(self, client: Hashable, location: Requested) -> bool:
+        """Return whether a failure stands for the rest of a client's pull, so that no check should follow it."""
+        health = self._hosts.get(location.host)
+        earlier = health.clients.get(client) if health else None
+        return earlier is not None and self._clock() <= earlier.pull_ends_at
+
     async def result_or_fallback[T](
         self, waiter: Waiter, location: Requested, ask: Callable[[], Awaitable[T]], find_fallback: FindFallback[T]
     ) -> T:

@@ -105,10 +105,16 @@ class NodeLogin:
             await asyncio.sleep(interval_seconds)
 
     def note_pull(self, image: ManifestInRegistry) -> None:
-        """Queue a manifest for `follow_pulls`, if the client has requested it with a credential."""
-        if image.authorization is not None:
+        """Queue a manifest for `follow_pulls`, if the client has requested it with a credential.
+
+        A pull that has met a rate limit causes no further request.
+        """
+        if image.authorization is not None and not self._is_spared(image):
             with suppress(asyncio.QueueFull):
                 self._pulls.put_nowait(replace(image, authorization=None))
+
+    def _is_spared(self, image: ManifestInRegistry) -> bool:
+        return self._authorizer.outages.is_sparing(self._authorizer.client_of(image), image)
 
     async def follow_pulls(self) -> None:
         """Record a verdict on the node credential in each private repository that pods pull. Runs until cancelled.

@@ -246,7 +246,7 @@ FAULTS = {
     "late-plugin-does-not-count": _fault(
         9,
         {"starts", "provider"},
-        ("access/background/node_login.py", "if image.authorization is not None:", "if False:"),
+        ("access/background/node_login.py", "if image.authorization is not None and", "if False and"),
     ),
     "token-server-is-not-probed": _fault(
         9,
