@@ -73,7 +73,7 @@ class Parity:
         self._heard: set[Answered] = set()
         """The answers about a tag that pods have got: its image, or a 404 for a secret that had it."""
         self._kept_for_all: dict[Version, Machine] = {}
-        """The images that were ready for everybody when their repository was closed, each with a keeper."""
+        """The images that were ready for all clients when their repository was closed, each with a keeper."""
         self._returned_at = -math.inf
 
     # Steps
