@@ -7,7 +7,6 @@ from unittest.mock import Mock
 
 import httpx
 import pytest
-from pydantic import ValidationError
 from starlette.routing import Router
 
 from app.content.digest import Digest
@@ -119,6 +118,5 @@ async def test_peer_cannot_have_a_digest_checked_at_another_url() -> None:
     access, claim = Mock(), {"file_url": "https://own.test/other", "digest": str(Digest.of(b"private"))}
     transport = httpx.ASGITransport(Router(CollapsingRoutes(Mock(), [], access, Mock()).routes))
     async with httpx.AsyncClient(transport=transport, base_url="http://peer.test") as peer:
-        with pytest.raises(ValidationError):
-            await peer.post(PUBLIC_PATH, json={**claim, "hops": 0})
-    assert not access.mock_calls
+        reply = await peer.post(PUBLIC_PATH, json={**claim, "hops": 0})
+    assert (reply.status_code, access.mock_calls) == (400, [])

@@ -348,7 +348,7 @@ async def test_allowed_principals_and_claimed_digests_are_advertised(start: Star
     store.add(SCOPE, [GRANT, SHOWN, Verdict(THIS_NODE, Outcome.MEMBER, 1), Verdict(BOB, Outcome.DENIED, 1)])
     store.add(SCOPE, [Contains("version of a file", ALICE, 1)])
     start(listener=(after_restart := Gossip()))
-    assert gossip == after_restart == {*keys_of(SCOPE, ALICE), *keys_of(SCOPE, LAYER)}
+    assert gossip == after_restart == {key for one in (ALICE, LAYER, SOME_CREDENTIAL) for key in keys_of(SCOPE, one)}
     store.add(SCOPE, [DENIAL])
     await store.purge([LAYER])
     assert not gossip
@@ -362,8 +362,8 @@ def test_revision_grows_only_if_access_changes(start: Start) -> None:
         store.add(SCOPE, [fact])
         return store.revision > before
 
-    changes = GRANT, Verdict(ALICE, Outcome.MEMBER, 2), Verdict(ALICE, Outcome.DENIED, 3)
-    assert list(map(grows, changes)) == [True, False, True]
+    changes = GRANT, SHOWN, Verdict(ALICE, Outcome.MEMBER, 2), Verdict(ALICE, Outcome.DENIED, 3)
+    assert list(map(grows, changes)) == [True, False, False, True]
 
 
 def cached(cache: ChunkCache, data: bytes, **more: str) -> ContentKey:

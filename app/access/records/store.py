@@ -240,7 +240,7 @@ class FactStore:
             self._denials.pop((scope, name), None)
         if not is_content and old[-1] != new[-1]:
             (self._listener.advertise if new[-1] else self._listener.withdraw)(keys_of(scope, rejected(name)))
-        if old[1:] != new[1:]:
+        if old[1:-1] != new[1:-1]:
             self.revision += 1
         if old[0] != new[0] and name != THIS_NODE:
             (self._listener.advertise if new[0] else self._listener.withdraw)(keys_of(scope, name))
