@@ -189,13 +189,19 @@ def _parts(name: str) -> tuple[list[str], str, str]:
 
 def credentials_for(image: str, responses: Iterable[PluginResponse]) -> tuple[Credential, ...]:
     """Return the credentials for `image` in `responses`, most specific pattern first, as in the kubelet's keyring."""
-    entries = [(_pattern(key), one) for response in responses for key, one in response.auth.items()]
+    auths = (entry for response in responses for entry in response.auth.items())
+    return in_keyring(image, ((key, Credential(one.username, one.password)) for key, one in auths))
+
+
+def in_keyring(image: str, keyring: Iterable[tuple[str, Credential]]) -> tuple[Credential, ...]:
+    """Return the credentials whose keys match `image`, in the order in which the kubelet tries them."""
+    entries = [(_pattern(key), one) for key, one in keyring]
     entries.sort(key=lambda entry: entry[0], reverse=True)
     found = [one for pattern, one in entries if matches(pattern, image)]
     if not found and registry_of(image) == docker_hub.NAME:
         found = [one for pattern, one in entries if pattern == _DOCKER_HUB_KEY]
     # Azure's plugin adds an empty entry for anonymous pulls.
-    return tuple(dict.fromkeys(Credential(one.username, one.password) for one in found if one.password))
+    return tuple(dict.fromkeys(one for one in found if one.password))
 
 
 def _pattern(key: str) -> str:
