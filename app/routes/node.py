@@ -1,7 +1,9 @@
 """The services of a node that the routes use. `app.assembly` creates them, and FastAPI's state holds them."""
 
+import asyncio
 import time
 from collections.abc import Mapping
+from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Literal
 
@@ -12,6 +14,7 @@ from app.access.checks.content_access import ContentAccess
 from app.admin.build import Operations
 from app.cache.chunk_cache import ChunkCache
 from app.containerd.store import ContainerdStore
+from app.content.key_proof import proves_key
 from app.doctor.health import Health
 from app.download.prefetch import Prefetcher
 from app.hub.hub import Hub
@@ -80,3 +83,14 @@ def node_of(request: Request) -> NodeServices:
     """Return the services that handle a request. A request from a pod has its own `NodeServices`."""
     node: NodeServices = request.scope.get(SEEN_NODE) or request.app.state.node
     return node
+
+
+async def knows_key(node: NodeServices, proof: str | None) -> bool:
+    """Return whether `proof` shows that the client can read this node's TLS key.
+
+    Such a client may also see the names of private content in lists, and purge content on other nodes.
+    """
+    if proof is not None and (files := node.settings.tls) is not None:
+        with suppress(OSError):
+            return proves_key(proof, await asyncio.to_thread(files.key.read_bytes), time.time())
+    return False

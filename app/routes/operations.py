@@ -5,7 +5,6 @@ import json
 import time
 from collections import Counter
 from collections.abc import AsyncIterator
-from contextlib import suppress
 from dataclasses import replace
 from datetime import UTC, datetime
 from itertools import islice
@@ -21,7 +20,6 @@ from app.admin.preheat import Preheat
 from app.admin.purge_targets import parse_target
 from app.api import models
 from app.cache.entry import Entry
-from app.content.key_proof import proves_key
 from app.content.reference import FileSelection, parse_reference
 from app.errors import TooManyJobs
 from app.observability.metrics import value_of
@@ -29,7 +27,7 @@ from app.observability.upstream_copies import images_in
 from app.peer_rpc.documents import Load
 from app.peer_rpc.reports import ItemFilter
 from app.routes.error_responses import problem
-from app.routes.node import NodeServices, node_of
+from app.routes.node import NodeServices, knows_key, node_of
 from peerd_gossip import MemberState
 
 IMAGES_SHOWN = 20
@@ -220,7 +218,7 @@ async def list_items(
 ) -> models.ItemList:
     """Return the images, files and models on this node, or on all nodes."""
     node = node_of(request)
-    has_key = await _has_key(node, x_peerd_key_proof)
+    has_key = await knows_key(node, x_peerd_key_proof)
     expected = _other_members(node) if all_nodes else None
     wanted = None if image is None and search is None else ItemFilter(image, search)
     return await node.operations.item_lists.for_client(limit, expected, wanted, has_key=has_key)
@@ -231,7 +229,7 @@ async def list_pulls(
 ) -> models.PullList:
     """Return the image pulls on this node, or on all nodes."""
     node = node_of(request)
-    has_key = await _has_key(node, x_peerd_key_proof)
+    has_key = await knows_key(node, x_peerd_key_proof)
     expected = _other_members(node) if all_nodes else None
     return await node.operations.pull_lists.for_client(limit, expected, image, has_key=has_key)
 
@@ -247,24 +245,13 @@ def _other_members(node: NodeServices) -> list[str] | None:
     return [member.name for member, state in node.health.members()[1:] if state is not MemberState.LEFT]
 
 
-async def _has_key(node: NodeServices, proof: str | None) -> bool:
-    """Return whether `proof` shows that the client can read this node's TLS key.
-
-    Such a client may also see the names of private content in lists, and purge content on other nodes.
-    """
-    if proof is not None and (files := node.settings.tls) is not None:
-        with suppress(OSError):
-            return proves_key(proof, await asyncio.to_thread(files.key.read_bytes), time.time())
-    return False
-
-
 async def list_goals(request: Request, *, reference: str | None, x_peerd_key_proof: str | None) -> models.GoalList:
     """Return the status of the content that is on the keep list, or that nodes unpack ahead of a pull.
 
     If `reference` is given, the list is limited to that reference.
     """
     node = node_of(request)
-    has_key = await _has_key(node, x_peerd_key_proof)
+    has_key = await knows_key(node, x_peerd_key_proof)
     return await node.goals.of_cluster(None if reference is None else parse_reference(reference), has_key=has_key)
 
 
@@ -381,7 +368,7 @@ async def purge_content(
     """Remove content from the cache of this node, or of all nodes. Kept content stays."""
     node = node_of(request)
     target = str(parse_target(key))
-    if all_nodes and node.settings.tls is not None and not await _has_key(node, x_peerd_key_proof):
+    if all_nodes and node.settings.tls is not None and not await knows_key(node, x_peerd_key_proof):
         return problem(
             403,
             "a purge on all nodes needs proof of this node's key",
