@@ -78,8 +78,8 @@ class LocalFacts:
             self._indexed, self._by_blob = images, by_blob
         return self._by_blob.get(digest, ())
 
-    def report(self, question: Question, *, is_for_peer: bool = False) -> Report:
-        """Return this node's response to a question."""
+    def report(self, question: Question, *, is_for_peer: bool = False, public_ms: int = PUBLIC_MS) -> Report:
+        """Return this node's response to a question. `public_ms` replaces `PUBLIC_MS`."""
         scope, key = question.scope, question.key
         content = content_id(key)
         digest = Digest.parse(common_name(key.text)) if key.names_digest else None
@@ -108,7 +108,7 @@ class LocalFacts:
             tuple(facts),
             is_kept,
             has_copy=is_here or self._cache.get(ContentKey.apart(digest, question.host)) is not None,
-            is_vouched=is_here and (is_own or self._is_vouched(digest, held, question.host)),
+            is_vouched=is_here and (is_own or self._is_vouched(digest, held, question.host, public_ms)),
         )
 
     def store_download_proof(self, question: Question) -> bool:
@@ -147,7 +147,7 @@ class LocalFacts:
         root = content_id(ContentKey.of_digest(image.root))
         return image.is_imported or self.store.of(scope).shown(root, IMPORTER) is not None
 
-    def _is_vouched(self, digest: Digest, held: Sequence[SharedImage], host: str) -> bool:
+    def _is_vouched(self, digest: Digest, held: Sequence[SharedImage], host: str, public_ms: int = PUBLIC_MS) -> bool:
         """Return whether this node's copy of a digest came from `host`, or from the host of a public scope with it."""
         key = ContentKey.of_digest(digest)
         content, asked = content_id(key), self.host_id(host)
@@ -165,7 +165,7 @@ class LocalFacts:
         ]
         downloads = {fact.host: fact.date for _, fact in claims if fact.shown_to == DOWNLOADER}
         sources |= self._sources_in_containerd(digest, held, downloads)
-        since = now_ms() - PUBLIC_MS
+        since = now_ms() - public_ms
         public = {fact.host for known, fact in claims if fact.shown_to == PUBLIC and known.is_public_since(since)}
         return asked in sources or not public.isdisjoint(sources)
 
