@@ -63,6 +63,8 @@ tags:
     description: Models, data sets and spaces of the Hugging Face Hub and compatible servers (`--hub`).
   - name: operations
     description: Probes, metrics, and the API of `peerd status`, `peerd ls`, `peerd preheat` and `peerd purge`.
+  - name: drill
+    description: The API of `peerd drill`, which finds out whether pods would start during an outage.
   - name: page
     description: The live status page.
   - name: docs
@@ -1555,6 +1557,97 @@ paths:
         "404": { $ref: "#/components/responses/PreheatNotFound" }
         "500": { $ref: "#/components/responses/InternalError" }
 
+  /api/v1/drill/check:
+    post:
+      operationId: check_at_registry
+      tags: [drill]
+      summary: Ask the registry about an image, as a pull would
+      description: |
+        The node records the response, so that it counts in an outage. It asks for the digest that runs, and for the digest that the tag
+        would have in an outage. It asks for the tag only if the cluster knows no digest for it.
+      parameters:
+        - $ref: "#/components/parameters/PullSecret"
+        - $ref: "#/components/parameters/KeyProof"
+        - $ref: "#/components/parameters/CorrelationId"
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema: { $ref: "#/components/schemas/RegistryCheckRequest" }
+            example: { image: "docker.io/library/app:v1", running: [], platforms: [linux/amd64], fetch: false }
+      responses:
+        "200":
+          description: What the registry has said.
+          headers: *common_headers
+          content:
+            application/json:
+              schema: { $ref: "#/components/schemas/RegistryVerdict" }
+              example: { outcome: accepted, error: null, fetched_bytes: 0 }
+        "400": { $ref: "#/components/responses/BadReference" }
+        "403": { $ref: "#/components/responses/KeyProofRequired" }
+        "422": { $ref: "#/components/responses/Unprocessable" }
+        "500": { $ref: "#/components/responses/InternalError" }
+
+  /api/v1/drill/simulation:
+    post:
+      operationId: simulate_pull
+      tags: [drill]
+      summary: Simulate a pull on a new node during an outage
+      description: |
+        The node decides as it does in an outage, and sends no request to the registry.
+      parameters:
+        - $ref: "#/components/parameters/PullSecret"
+        - $ref: "#/components/parameters/KeyProof"
+        - $ref: "#/components/parameters/CorrelationId"
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema: { $ref: "#/components/schemas/SimulationRequest" }
+            example: { image: "docker.io/library/app:v1", platform: linux/amd64 }
+      responses:
+        "200":
+          description: How the pull would end.
+          headers: *common_headers
+          content:
+            application/json:
+              schema: { $ref: "#/components/schemas/SimulatedPull" }
+              example: { obstacle: null, nodes: 3 }
+        "400": { $ref: "#/components/responses/BadReference" }
+        "403": { $ref: "#/components/responses/KeyProofRequired" }
+        "422": { $ref: "#/components/responses/Unprocessable" }
+        "500": { $ref: "#/components/responses/InternalError" }
+
+  /api/v1/drill/authorized:
+    post:
+      operationId: select_authorized
+      tags: [drill]
+      summary: Select the images in whose repositories a pull secret is authorized
+      description: |
+        These are the repositories in which the secret may work during an outage. The node sends no request to the registry.
+      parameters:
+        - $ref: "#/components/parameters/PullSecret"
+        - $ref: "#/components/parameters/KeyProof"
+        - $ref: "#/components/parameters/CorrelationId"
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema: { $ref: "#/components/schemas/ImageNames" }
+            example: { images: ["docker.io/library/app:v1"] }
+      responses:
+        "200":
+          description: Some of the request's images.
+          headers: *common_headers
+          content:
+            application/json:
+              schema: { $ref: "#/components/schemas/ImageNames" }
+              example: { images: [] }
+        "400": { $ref: "#/components/responses/BadReference" }
+        "403": { $ref: "#/components/responses/KeyProofRequired" }
+        "422": { $ref: "#/components/responses/Unprocessable" }
+        "500": { $ref: "#/components/responses/InternalError" }
+
   /docs:
     get:
       operationId: get_docs
@@ -1661,11 +1754,17 @@ components:
         matches nothing.
       schema: { type: string, minLength: 1, maxLength: 1000 }
       example: docker.io/library/app:v1
+    PullSecret:
+      name: X-Pull-Secret
+      in: header
+      description: A pod's pull secret, as `Basic` and the base64 of `name:password`. Only the image's registry and its token server get it.
+      schema: { type: string, pattern: "^Basic [A-Za-z0-9+/]+=*$" }
+      example: Basic dXNlcjpwYXNzd29yZA==
     KeyProof:
       name: X-Peerd-Key-Proof
       in: header
       description: >-
-        Shows that the client can read the node's `--tls-key`, and so may see private names and purge on all nodes. It is `SECONDS:MAC`: the time since the
+        Shows that the client can read the node's `--tls-key`, and so may see private names, run a drill and purge on all nodes. It is `SECONDS:MAC`: the time since the
         epoch, within a minute of the node's, and the HMAC-SHA256 of `peerd names SECONDS` in hex, with the file's bytes as the key. A wrong proof
         counts as none.
       schema: { type: string }
@@ -2226,7 +2325,7 @@ components:
             detail: docker.io/library/app:v1 is kept on node-a
             advice: remove it from the keep list first
     KeyProofRequired:
-      description: The request affects other nodes, and has no valid `X-Peerd-Key-Proof`.
+      description: The request affects other nodes or reveals private content, and has no valid `X-Peerd-Key-Proof`.
       headers: *common_headers
       content:
         application/problem+json:
@@ -3247,6 +3346,54 @@ components:
         error: { type: [string, "null"], description: "Why it failed, and how to fix it." }
         left_out: { type: [string, "null"], description: "Foreign layers (Windows) that are available neither from the registry nor from their URLs, and why." }
 
+    RegistryCheckRequest:
+      type: object
+      description: An image about which to ask the registry.
+      required: [image, running, platforms, fetch]
+      properties:
+        image: { type: string, description: The image as a pod names it. }
+        running: { type: array, maxItems: 16, items: { type: string }, description: The digests that pods run under that name. }
+        platforms: { type: array, maxItems: 16, items: { type: string }, description: The platforms whose manifests and layers are checked too. }
+        fetch: { type: boolean, description: Whether to download the layers that no node has. }
+      additionalProperties: false
+    RegistryVerdict:
+      type: object
+      description: The registry's response to an image and a pull secret.
+      required: [outcome, error, fetched_bytes]
+      properties:
+        outcome:
+          type: string
+          enum: [accepted, denied, rejected, refused, unanswered, not_mirrored]
+          description: >-
+            `denied` in this repository, or `rejected` in all repositories of the registry, is recorded on all nodes. `refused` is any other
+            refusal, such as a 404. `unanswered` is an outage or a rate limit. With `not_mirrored`, the registry was not asked.
+        error: { type: [string, "null"], description: Why the check or a download has failed. }
+        fetched_bytes: { type: integer, minimum: 0, description: The size of the downloaded layers. }
+    SimulationRequest:
+      type: object
+      description: A pull to simulate.
+      required: [image, platform]
+      properties:
+        image: { type: string, description: The image as a pod names it. }
+        platform: { type: string, description: The new node's platform. }
+      additionalProperties: false
+    SimulatedPull:
+      type: object
+      description: The result of a simulated pull.
+      required: [obstacle, nodes]
+      properties:
+        obstacle:
+          type: [string, "null"]
+          description: Why the pull would fail, as docs/outages.md explains; null if it would work.
+          enum: [not_linux, not_mirrored, not_listed, strict_consent, imported, unknown_image, no_platform, no_access, missing_layers, null]
+        nodes: { type: integer, minimum: 0, description: "How many nodes have the image's rarest layer; 0 if its layers are unknown." }
+    ImageNames:
+      type: object
+      description: Some images.
+      required: [images]
+      properties:
+        images: { type: array, maxItems: 1000, items: { type: string }, description: Their references. }
+      additionalProperties: false
     Purge:
       type: object
       description: What was removed.

@@ -5,7 +5,7 @@ from collections.abc import Callable
 from dataclasses import replace
 from functools import partial
 
-from app.access.background.dry_run import DryRun, EndlessOutage, OfflineAuthorizer
+from app.access.background.dry_run import DryRun, EndlessOutage, OfflineAuthorizer, OnNewNode
 from app.access.background.node_login import NodeLogin
 from app.access.background.public_images import PublicImages
 from app.access.background.readiness import CheckedCopy, ClientRole, DryRunClient, ReadinessCheck
@@ -155,6 +155,16 @@ class AccessControl:
         own = self.own_access.authorizer
         access = self._access_with(role.policy(own.policy), own.check_cache, self._new_outages())
         return DryRunClient(access, role.authorization)
+
+    def on_new_node(self) -> tuple[ContentAccess, OnNewNode]:
+        """Return the `access` of a new node during an outage, and the object that decides its requests."""
+        own, core = self.facts, self._core
+        # It knows neither this node's previous password, nor which copies this node has recently found.
+        facts = ClusterFacts(own.local, own.peers, own.replication, self._kept, core.blob_finder.fingerprints)
+        common = self.access.authorizer.policy, facts, CheckCache(time.monotonic), self._kept, self._metrics, 0.0
+        fallbacks = OnNewNode(*common)
+        authorizer = Authorizer(*common, EndlessOutage(), fallbacks)
+        return self._new_access(authorizer, core.blob_finder, core.manifests), fallbacks
 
     def _access_with(self, policy: AccessPolicy, check_cache: CheckCache, outages: OutageDetector) -> ContentAccess:
         common = policy, self.facts, check_cache, self._kept, self._metrics, self._ttl_seconds

@@ -1,4 +1,4 @@
-"""Creates the objects for purges, preheats and lists, and the routes by which other nodes call them."""
+"""Creates the objects for purges, preheats, lists and drills, and the routes by which other nodes call them."""
 
 import random
 from collections.abc import Callable, Mapping
@@ -16,9 +16,12 @@ from app.admin.stored_reports import StoredReports
 from app.concurrency.tasks import Tasks
 from app.concurrency.threads import Threads
 from app.containerd.store import ContainerdStore
+from app.drill.copies import Copies
+from app.drill.registry_check import RegistryCheck
+from app.drill.simulation import Simulation
 from app.hub.hub import Hub
 from app.observability.upstream_copies import UpstreamDownloads
-from app.peer_rpc.calls import DOWNLOADS, IMAGE_BLOBS, ITEMS, LOAD, PROGRESS, PULL, PULLS, PURGE
+from app.peer_rpc.calls import DOWNLOADS, HELD, IMAGE_BLOBS, ITEMS, LOAD, PROGRESS, PULL, PULLS, PURGE
 from app.peer_rpc.documents import Load
 from app.peer_rpc.nodes import OtherNodes
 from app.pull_tracker.watch import Pulls
@@ -77,7 +80,13 @@ class Operations:
         self.pull_lists = PullLists(me, pulls.records, self.items, downloads, others)
         self.reports = StoredReports(core.cache.layout, load, pulls, downloads, self.items.shown_names)
         self.loads = NodeStats(others, tasks=tasks)
+        copies = Copies(core.cache, access_control.facts.local, others)
+        self.simulation = Simulation(settings, access_control.on_new_node, copies)
+        self.registry_check = RegistryCheck(
+            access_control.access, access_control.login, self.simulation, copies, self.puller.download
+        )
         self.routes = [
+            HELD.served_by(copies.held),
             PURGE.served_by(purger.purge),
             PULL.served_by(self.preheats.accept),
             PROGRESS.served_by(lambda job: self.preheats.progress(job.id)),

@@ -20,7 +20,7 @@ from app.cache import advertised
 from app.cache.chunk_cache import ChunkCache
 from app.content.byte_range import ByteRange
 from app.content.digest import Digest
-from app.content.image_walk import ImageWalk, skipped_layer
+from app.content.image_walk import ImageBlob, ImageWalk, skipped_layer
 from app.content.key import ContentKey
 from app.content.location import BlobInRegistry, FileAtUrl, Location, ManifestInRegistry
 from app.content.manifest_document import Platform
@@ -235,6 +235,11 @@ class Puller:
             job.fail(positions, PeerdError("internal error; see the log of this node"))
         finally:
             job.end()
+
+    async def download(self, blob: ImageBlob) -> None:
+        """Download one blob, with the credential in its location. Raises PeerdError or OSError."""
+        job = PullJob(PullInstruction("one blob", (str(blob.location),)))
+        await self._fetch_from_anywhere(job, _PlannedDownload(blob.location, str(blob.location.digest), blob.size))
 
     # Planning
 

@@ -492,6 +492,71 @@ class PreheatNode(BaseModel):
     ]
 
 
+class RegistryCheckRequest(BaseModel):
+    """An image about which to ask the registry."""
+
+    model_config = ConfigDict(extra="forbid", frozen=True)
+    image: Annotated[str, Field(description="The image as a pod names it.")]
+    running: Annotated[list[str], Field(description="The digests that pods run under that name.", max_length=16)]
+    platforms: Annotated[
+        list[str], Field(description="The platforms whose manifests and layers are checked too.", max_length=16)
+    ]
+    fetch: Annotated[bool, Field(description="Whether to download the layers that no node has.")]
+
+
+class RegistryVerdict(BaseModel):
+    """The registry's response to an image and a pull secret."""
+
+    model_config = ConfigDict(frozen=True)
+    outcome: Annotated[
+        Literal["accepted", "denied", "rejected", "refused", "unanswered", "not_mirrored"],
+        Field(
+            description="`denied` in this repository, or `rejected` in all repositories of the registry, is recorded on all nodes. `refused` is any other refusal, such as a 404. `unanswered` is an outage or a rate limit. With `not_mirrored`, the registry was not asked."
+        ),
+    ]
+    error: Annotated[str | None, Field(description="Why the check or a download has failed.")]
+    fetched_bytes: Annotated[int, Field(description="The size of the downloaded layers.", ge=0)]
+
+
+class SimulationRequest(BaseModel):
+    """A pull to simulate."""
+
+    model_config = ConfigDict(extra="forbid", frozen=True)
+    image: Annotated[str, Field(description="The image as a pod names it.")]
+    platform: Annotated[str, Field(description="The new node's platform.")]
+
+
+class SimulatedPull(BaseModel):
+    """The result of a simulated pull."""
+
+    model_config = ConfigDict(frozen=True)
+    obstacle: Annotated[
+        Literal[
+            "not_linux",
+            "not_mirrored",
+            "not_listed",
+            "strict_consent",
+            "imported",
+            "unknown_image",
+            "no_platform",
+            "no_access",
+            "missing_layers",
+        ]
+        | None,
+        Field(description="Why the pull would fail, as docs/outages.md explains; null if it would work."),
+    ]
+    nodes: Annotated[
+        int, Field(description="How many nodes have the image's rarest layer; 0 if its layers are unknown.", ge=0)
+    ]
+
+
+class ImageNames(BaseModel):
+    """Some images."""
+
+    model_config = ConfigDict(extra="forbid", frozen=True)
+    images: Annotated[list[str], Field(description="Their references.", max_length=1000)]
+
+
 class PurgedNode(BaseModel):
     """What one node removed."""
 

@@ -13,13 +13,18 @@ from pydantic import BaseModel, ValidationError
 
 from app.api.models import (
     GoalList,
+    ImageNames,
     ItemList,
     MemberList,
     Preheat,
     PullList,
     Purge,
+    RegistryCheckRequest,
+    RegistryVerdict,
     Report,
     Savings,
+    SimulatedPull,
+    SimulationRequest,
     Status,
     TransferList,
 )
@@ -114,6 +119,30 @@ def purge(node: NodeClient, target: str, *, all_nodes: bool, key: bytes | None =
     """Purge a digest, an image or a URL from the cache. With `all_nodes`, a node that has a TLS key requires `key`."""
     query = "?all_nodes=true" if all_nodes else ""
     return _call(node, Purge, "DELETE", f"/api/v1/contents/{quote(target, safe=':')}{query}", None, **_proof(key))
+
+
+def check_at_registry(
+    node: NodeClient, request: RegistryCheckRequest, secret: str | None, key: bytes | None
+) -> RegistryVerdict:
+    """Have the node ask the registry about an image. `secret` is a pull secret as an `Authorization` header."""
+    return _drill(node, RegistryVerdict, "check", request, secret, key)
+
+
+def simulate_pull(node: NodeClient, request: SimulationRequest, secret: str | None, key: bytes | None) -> SimulatedPull:
+    """Return how a pull would end on a new node during an outage."""
+    return _drill(node, SimulatedPull, "simulation", request, secret, key)
+
+
+def select_authorized(node: NodeClient, images: list[str], secret: str | None, key: bytes | None) -> list[str]:
+    """Return the images in whose repositories the cluster knows a pull secret to be authorized."""
+    return _drill(node, ImageNames, "authorized", ImageNames(images=images), secret, key).images
+
+
+def _drill[Model: BaseModel](
+    node: NodeClient, model: type[Model], path: str, request: BaseModel, secret: str | None, key: bytes | None
+) -> Model:
+    headers = _proof(key) | ({"X-Pull-Secret": secret} if secret else {})
+    return _call(node, model, "POST", f"/api/v1/drill/{path}", request.model_dump_json().encode(), **headers)
 
 
 def _call[Model: BaseModel](

@@ -17,7 +17,7 @@ from starlette.routing import Route
 
 from app.content.json_text import json_fields, validated
 from app.errors import TooManyJobs
-from app.peer_rpc import documents, reports
+from app.peer_rpc import documents, held_blobs, reports
 from app.peer_rpc.documents import Document
 from app.swarm import protocol
 from app.swarm.client import PeerClient
@@ -92,6 +92,7 @@ ITEMS = Call("POST", "/items", reports.ItemQuery, documents.NodeItems, seconds=L
 PULLS = Call("POST", "/pulls", documents.PullsRequest, documents.NodePulls, seconds=LIST_SECONDS)
 IMAGE_BLOBS = Call("POST", "/image-blobs", documents.ImageDigest, documents.BlobIds, seconds=LIST_SECONDS)
 DOWNLOADS = Call("POST", "/downloads", documents.BlobIds, documents.BlobDownloads, seconds=LIST_SECONDS)
+HELD = Call("POST", "/held", held_blobs.WantedBlobs, held_blobs.HeldBlobs)
 GOALS = Call("POST", "/goals", documents.GoalQuestion, documents.GoalReports, seconds=LIST_SECONDS)
 FACTS = Call("POST", "/facts", documents.FactsMessage, documents.FactsMessage, size_max=LARGE_SIZE_MAX)
 TAG = Call("POST", "/tag", documents.TagAnswer, documents.TagAnswer)

@@ -43,7 +43,11 @@ class OtherNodes:
 
     def is_announced(self, key: str) -> bool:
         """Return whether another live node advertises `key`, a key from `app.cache.advertised`."""
-        return self._gossip is not None and bool(self._gossip.holders(key_hash(key)))
+        return bool(self.advertising(key))
+
+    def advertising(self, key: str) -> set[str]:
+        """Return the names of the other live nodes that advertise `key`. A few of them may match by chance."""
+        return {member.name for member in self._gossip.holders(key_hash(key))} if self._gossip else set()
 
     async def ask_now[Asked: Document, Answered: Document](
         self, name: str, call: Call[Asked, Answered], request: Asked, seconds: float

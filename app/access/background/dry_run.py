@@ -1,7 +1,10 @@
-"""Simulates a pull during an outage, on a new node whose only peer is this keeper.
+"""Simulates a pull on a new node during an outage.
 
-A keeper runs such a dry run to find out which clients could get its copy; see `readiness`. The dry run decides by the
-keeper's own facts. If one is missing, it first stores what the peers know, so the result holds when they are gone.
+A keeper runs a `DryRun` to find out which clients could get its copy; see `readiness`. The new node's only peer is then
+this keeper, so the keeper's own facts decide. If one is missing, it first stores what the peers know, so the result
+holds when they are gone.
+
+`app.drill` uses `OnNewNode`, whose peers are all nodes of the cluster.
 """
 
 from collections.abc import Awaitable, Callable
@@ -11,12 +14,12 @@ from typing import Any, Final
 
 from app.access.checks.authorizer import Authorizer
 from app.access.checks.fallbacks import Fallbacks
-from app.access.outages import FindFallback, NoUsableResponse, OutageDetector, Waiter
+from app.access.outages import Fallback, FindFallback, NoUsableResponse, OutageDetector, Waiter
 from app.access.records.local import PUBLIC_MS
 from app.access.records.peers import Question
 from app.access.records.principals import PROVIDER_USER, TOKEN_USER
 from app.access.records.store import now_ms
-from app.access.request import AccessRequest, KeptTag, StaleKind
+from app.access.request import AccessRequest, ContentVersion, KeptTag, StaleKind, UpstreamLookup
 from app.access.rules.decision import Allowed, Decision, Denied, Identity, Knowledge, Principals, decide
 from app.access.rules.facts import (
     KEPT_AS_PUBLIC,
@@ -142,6 +145,43 @@ class DryRun(Fallbacks):
         of_clients = {one.principal for one in verdicts} - of_no_client - {PUBLIC, THIS_NODE}
         decisions = (decide(known, Principals(one)) for one in sorted(of_clients))
         return next((one for one in decisions if isinstance(one, Allowed)), Denied.UNKNOWN)
+
+
+@dataclass(eq=False, repr=False)
+class OnNewNode(Fallbacks):
+    """Decides as a node that has just joined the cluster would, and records no use.
+
+    `has_denied` says whether a request has found no fallback that its client may read.
+    """
+
+    has_denied: bool = False
+
+    async def find[T](
+        self, request: AccessRequest[T], lookup: UpstreamLookup[T]
+    ) -> Fallback[ContentVersion[T]] | Denied:
+        """See `Fallbacks`. A fallback that is not reusable only raises an error."""
+        found = await super().find(request, lookup)
+        self.has_denied |= isinstance(found, Denied) or not found.is_reusable
+        return found
+
+    def served_stale(self, kind: StaleKind, what: object, response_date: ResponseDate, reason: PeerdError) -> None:
+        """Count and log nothing, because no real client is served."""
+
+    async def _consult(self, request: AccessRequest[Any], key: ContentKey) -> Knowledge:
+        known = await super()._consult(request, key)
+        return replace(known, facts=Facts(one for one in known.facts if one.principal != THIS_NODE))
+
+    async def _serve[T](
+        self,
+        request: AccessRequest[T],
+        lookup: UpstreamLookup[T],
+        identity: Identity,
+        version: ContentVersion[T],
+        known: Knowledge,
+        allowed: Allowed,
+        reason: PeerdError,
+    ) -> ContentVersion[T]:
+        return version
 
 
 class OfflineAuthorizer(Authorizer):

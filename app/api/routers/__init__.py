@@ -5,7 +5,7 @@
 
 from fastapi import APIRouter
 
-from app.api.routers import docs, files, hub, login, mirror, operations, page, unsupported
+from app.api.routers import docs, drill, files, hub, login, mirror, operations, page, unsupported
 
 __all__ = ["routers"]
 
@@ -15,6 +15,7 @@ routers: list[APIRouter] = [
     files.router,
     hub.router,
     operations.router,
+    drill.router,
     page.router,
     docs.router,
     unsupported.router,

@@ -1,0 +1,354 @@
+"""Finds the workloads among Kubernetes objects, and the pulls that each of them needs on a new node. No I/O.
+
+A workload is the controller of some pods, such as a Deployment, or a pod without a controller.
+"""
+
+import re
+from base64 import b64decode
+from collections import defaultdict
+from collections.abc import Iterable, Iterator, Mapping
+from dataclasses import dataclass, field
+from typing import Annotated, Any
+
+from pydantic import Field
+
+from app.content.digest import Digest
+from app.content.json_text import parsed, validated
+from app.content.reference import ImageReference
+from app.errors import BadRequest
+from app.upstream import Credential
+from app.upstream.auth.provider_protocol import in_keyring
+
+PODS_MAX = 20_000
+PULLS_MAX = 40_000
+KEPT_LENGTH_MAX = 32 << 20
+"""Limits for the pods of one drill, for the pulls of all workloads, and for the characters of all names and secrets.
+They keep the command within the memory limit of peerd's pod."""
+
+_CRON_JOB = re.compile(r"(.+)-\d{8,}")
+"""The name of a CronJob's Job ends with its scheduled time in minutes."""
+
+_ARCHITECTURE = "kubernetes.io/arch"
+
+Keyring = tuple[tuple[str, Credential], ...]
+"""The credentials of a pull secret, each with the pattern of the images to which it applies."""
+
+
+@dataclass(frozen=True, slots=True)
+class Pull:
+    """A pull that a workload needs.
+
+    Attributes:
+        platform: such as `linux/amd64`.
+        credentials: those that the kubelet would try for the image, in order.
+        absent_secrets: the names of the pod's pull secrets that are not in the input.
+    """
+
+    image: ImageReference
+    platform: str
+    credentials: tuple[Credential, ...]
+    absent_secrets: tuple[str, ...]
+
+
+@dataclass(frozen=True, slots=True, order=True)
+class Workload:
+    """The name of a workload."""
+
+    namespace: str
+    kind: str
+    name: str
+
+
+@dataclass(frozen=True, slots=True)
+class Inventory:
+    """All that a drill needs to know about a cluster.
+
+    Attributes:
+        pulls: for each workload, its pulls, each with the names of the Secrets that have its credentials.
+        running: the digests that pods run under each image name.
+        secrets: the pull secrets by `namespace/name`, also those that no pod uses.
+    """
+
+    pulls: Mapping[Workload, Mapping[Pull, tuple[str, ...]]]
+    running: Mapping[ImageReference, set[Digest]]
+    secrets: Mapping[str, Keyring]
+
+
+def inventory_of(objects: Iterable[Any]) -> Inventory:
+    """Return the inventory of some nodes, pods and Secrets in any order. Objects of other kinds are ignored.
+
+    Raises BadRequest if an object is invalid, or there are too many.
+    """
+    collector = _Collector()
+    for number, one in enumerate(objects, 1):
+        try:
+            collector.add(one)
+        except ValueError as error:
+            raise BadRequest(f"object {number} of the input is not as kubectl writes it: {error}") from None
+    return collector.inventory()
+
+
+# The fields of Kubernetes' objects that matter here.
+
+
+@dataclass(frozen=True, slots=True)
+class _Owner:
+    kind: str
+    name: str
+    controller: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class _Metadata:
+    name: str
+    namespace: str = "default"
+    labels: Mapping[str, str] = field(default_factory=dict)
+    owners: Annotated[tuple[_Owner, ...], Field(alias="ownerReferences")] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class _Container:
+    name: str
+    image: str
+    policy: Annotated[str, Field(alias="imagePullPolicy")] = ""
+
+
+@dataclass(frozen=True, slots=True)
+class _VolumeImage:
+    reference: str
+    policy: Annotated[str, Field(alias="pullPolicy")] = ""
+
+
+@dataclass(frozen=True, slots=True)
+class _Volume:
+    image: _VolumeImage | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class _SecretName:
+    name: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class _PodSpec:
+    containers: tuple[_Container, ...]
+    init_containers: Annotated[tuple[_Container, ...], Field(alias="initContainers")] = ()
+    volumes: tuple[_Volume, ...] = ()
+    secrets: Annotated[tuple[_SecretName, ...], Field(alias="imagePullSecrets")] = ()
+    node: Annotated[str, Field(alias="nodeName")] = ""
+    selector: Annotated[Mapping[str, str], Field(alias="nodeSelector")] = field(default_factory=dict)
+
+
+@dataclass(frozen=True, slots=True)
+class _ContainerStatus:
+    name: str
+    image_id: Annotated[str, Field(alias="imageID")] = ""
+
+
+@dataclass(frozen=True, slots=True)
+class _PodStatus:
+    phase: str = ""
+    containers: Annotated[tuple[_ContainerStatus, ...], Field(alias="containerStatuses")] = ()
+    init_containers: Annotated[tuple[_ContainerStatus, ...], Field(alias="initContainerStatuses")] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class Pod:
+    """A pod. The names of these public classes appear in the messages about invalid input."""
+
+    metadata: _Metadata
+    spec: _PodSpec
+    status: _PodStatus = _PodStatus()
+
+
+@dataclass(frozen=True, slots=True)
+class _NodeInfo:
+    architecture: Annotated[str, Field(pattern=r"^[a-z0-9]*$")] = ""
+    system: Annotated[str, Field(alias="operatingSystem", pattern=r"^[a-z]*$")] = ""
+
+
+@dataclass(frozen=True, slots=True)
+class _NodeStatus:
+    info: Annotated[_NodeInfo, Field(alias="nodeInfo")] = _NodeInfo()
+
+
+@dataclass(frozen=True, slots=True)
+class Node:
+    """A node."""
+
+    metadata: _Metadata
+    status: _NodeStatus = _NodeStatus()
+
+
+@dataclass(frozen=True, slots=True)
+class Secret:
+    """A Secret of any type."""
+
+    metadata: _Metadata
+    data: Mapping[str, str] = field(default_factory=dict, repr=False)
+
+
+@dataclass(frozen=True, slots=True)
+class _Template:
+    """What the pods of one revision of a workload have in common. `architecture` is from the node selector."""
+
+    workload: Workload
+    images: tuple[ImageReference, ...]
+    secrets: tuple[str, ...]
+    architecture: str | None
+
+
+class _Collector:
+    """Collects objects, of which it retains only a few names."""
+
+    def __init__(self) -> None:
+        self._platforms: dict[str, str] = {}
+        self._nodes_of: defaultdict[_Template, set[str]] = defaultdict(set)
+        self._running: defaultdict[ImageReference, set[Digest]] = defaultdict(set)
+        self._secrets: dict[str, Keyring] = {}
+        self._pods = 0
+        self._kept_length = 0
+
+    def add(self, fields: Any) -> None:
+        match fields:
+            case {"kind": "Pod"}:
+                self._add_pod(validated(Pod, fields))
+            case {"kind": "Node"}:
+                self._add_node(validated(Node, fields))
+            case {"kind": "Secret"}:
+                self._add_secret(validated(Secret, fields))
+            case {"kind": str()}:
+                pass
+            case _:
+                raise ValueError("it has no kind")
+
+    def inventory(self) -> Inventory:
+        if self._nodes_of and not self._platforms:
+            raise BadRequest("the input has pods but no nodes, so their platforms are unknown; get nodes,pods")
+        pulls: defaultdict[Workload, dict[Pull, tuple[str, ...]]] = defaultdict(dict)
+        in_cluster, count = sorted(set(self._platforms.values())), 0
+        for template, nodes in self._nodes_of.items():
+            of_pods = sorted({self._platforms[node] for node in nodes if node in self._platforms})
+            pulls[template.workload] |= self._pulls(template, of_pods or _possible(template, in_cluster))
+            count += len(template.images) * len(of_pods or in_cluster)
+            _limit(count, PULLS_MAX, f"{PULLS_MAX:,} images in its workloads")
+        return Inventory(pulls, self._running, self._secrets)
+
+    def _pulls(self, template: _Template, platforms: Iterable[str]) -> Iterator[tuple[Pull, tuple[str, ...]]]:
+        present = {name: self._secrets[name] for name in template.secrets if name in self._secrets}
+        absent = tuple(name for name in template.secrets if name not in present)
+        for image in template.images:
+            credentials = credentials_for(image, (entry for keyring in present.values() for entry in keyring))
+            names = tuple(name for name, keyring in present.items() if credentials_for(image, keyring))
+            yield from ((Pull(image, platform, credentials, absent), names) for platform in platforms)
+
+    def _add_node(self, node: Node) -> None:
+        if (info := node.status.info).architecture:  # A node has none until its kubelet has reported.
+            self._platforms[node.metadata.name] = f"{info.system or 'linux'}/{info.architecture}"
+            self._retain(node.metadata.name)
+
+    def _add_secret(self, secret: Secret) -> None:
+        if (keyring := _keyring(secret)) is not None:
+            self._secrets[name := f"{secret.metadata.namespace}/{secret.metadata.name}"] = keyring
+            self._retain(name, *(f"{key}{one.username}{one.password}" for key, one in keyring))
+
+    def _add_pod(self, pod: Pod) -> None:
+        self._pods += 1
+        _limit(self._pods, PODS_MAX, f"{PODS_MAX:,} pods")
+        workload, spec = _workload(pod.metadata), pod.spec
+        has_ended = pod.status.phase in ("Succeeded", "Failed") and workload.kind != "CronJob"
+        # peerd cannot pull its own image.
+        if has_ended or (workload.kind == "DaemonSet" and pod.metadata.labels.get("app") == "peerd"):
+            return
+        ids = {one.name: one.image_id for one in (*pod.status.init_containers, *pod.status.containers)}
+        named = [(one.image, one.policy, ids.get(one.name, "")) for one in (*spec.init_containers, *spec.containers)]
+        named += [(one.image.reference, one.image.policy, "") for one in spec.volumes if one.image]
+        images = []
+        for text, policy, image_id in named:
+            # The kubelet pulls no image with an invalid name, whatever the registry does.
+            if policy != "Never" and (image := _image(text)) is not None:
+                images.append(image)
+                self._add_running(image, _image(image_id.rpartition("://")[2]))
+        secrets = tuple(f"{workload.namespace}/{one.name}" for one in spec.secrets if one.name)
+        template = _Template(workload, tuple(images), secrets, spec.selector.get(_ARCHITECTURE))
+        if template not in self._nodes_of:
+            self._retain(repr(workload), *map(str, images), *secrets, template.architecture or "")
+        self._nodes_of[template].add(spec.node)
+        self._retain(spec.node)
+
+    def _add_running(self, image: ImageReference, running: ImageReference | None) -> None:
+        """Note the digest in a container's status. It may be that of the same image in another repository."""
+        if running is None or running.digest is None or image.digest is not None:
+            return
+        is_same = (running.registry, running.repository) == (image.registry, image.repository)
+        if is_same and running.digest not in self._running[image]:
+            self._running[image].add(running.digest)
+            self._retain(str(running))
+
+    def _retain(self, *texts: str) -> None:
+        self._kept_length += sum(len(text) + 100 for text in texts)  # Each has a Python object around it.
+        _limit(self._kept_length, KEPT_LENGTH_MAX, f"{KEPT_LENGTH_MAX >> 20} MiB of names and pull secrets")
+
+
+def credentials_for(image: ImageReference, keyring: Iterable[tuple[str, Credential]]) -> tuple[Credential, ...]:
+    """Return the credentials that the kubelet would try for an image, in order."""
+    return in_keyring(f"{image.registry}/{image.repository}", keyring)
+
+
+def _limit(count: int, count_max: int, what: str) -> None:
+    if count > count_max:
+        raise BadRequest(f"the input has more than {what}; run the drill for one namespace at a time")
+
+
+def _possible(template: _Template, in_cluster: list[str]) -> list[str]:
+    """Return the platforms of a workload whose pods have no node."""
+    if template.architecture is not None and template.architecture.isalnum():
+        return [f"linux/{template.architecture}"]
+    return [one for one in in_cluster if one.startswith("linux/")] or in_cluster
+
+
+def _workload(pod: _Metadata) -> Workload:
+    """Return a pod's workload. The names of a Deployment and a CronJob follow from those of what they create."""
+    owner = next((one for one in pod.owners if one.controller and one.kind != "Node"), _Owner("Pod", pod.name))
+    revision = f"-{pod.labels.get('pod-template-hash')}"
+    if owner.kind == "ReplicaSet" and owner.name.endswith(revision):
+        return Workload(pod.namespace, "Deployment", owner.name.removesuffix(revision))
+    if owner.kind == "Job" and (match := _CRON_JOB.fullmatch(owner.name)):
+        return Workload(pod.namespace, "CronJob", match[1])
+    return Workload(pod.namespace, owner.kind, owner.name)
+
+
+def _image(text: str) -> ImageReference | None:
+    try:
+        return ImageReference.parse(text)
+    except BadRequest:
+        return None
+
+
+def _keyring(secret: Secret) -> Keyring | None:
+    """Return the credentials of a pull secret, or None for any other Secret. The kubelet ignores an invalid one too."""
+    try:
+        if ".dockerconfigjson" in secret.data:
+            entries = _fields(parsed(b64decode(secret.data[".dockerconfigjson"]))).get("auths")
+        elif ".dockercfg" in secret.data:
+            entries = parsed(b64decode(secret.data[".dockercfg"]))
+        else:
+            return None
+    except ValueError:
+        return ()
+    found = ((key, _credential(_fields(one))) for key, one in entries.items()) if isinstance(entries, dict) else ()
+    return tuple((key, credential) for key, credential in found if credential is not None)
+
+
+def _credential(entry: Mapping[str, object]) -> Credential | None:
+    match entry:
+        case {"auth": str(auth)} if auth:
+            return Credential.from_basic(f"Basic {auth}")
+        case {"username": str(username), "password": str(password)}:
+            return Credential(username, password)
+    return None
+
+
+def _fields(value: object) -> dict[str, object]:
+    """Return the fields of a JSON object by their names in lower case, because Go ignores the case."""
+    return {name.lower(): one for name, one in value.items()} if isinstance(value, dict) else {}
