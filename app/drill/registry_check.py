@@ -28,7 +28,7 @@ from app.content.manifest_document import NotAnImage, Platform
 from app.content.reference import ImageReference
 from app.drill.copies import Copies
 from app.drill.simulation import Simulation
-from app.errors import LoginDenied, PeerdError, UpstreamDown
+from app.errors import LoginDenied, PeerdError, UpstreamDenied, UpstreamDown
 from app.resolver.manifests import FoundManifest
 
 CHECK_SECONDS = 60.0
@@ -94,7 +94,7 @@ class RegistryCheck:
             try:
                 found[digest] = await self._manifest(replace(location, reference=digest))
             except PeerdError as error:
-                if not is_refusal(error) or await self._is_denied(image, secret):
+                if not is_refusal(error) or await self._is_denial(image, secret, error):
                     raise
                 refusals[digest] = error  # The registry may have deleted it after the tag has moved.
         # Only now, because a tag counts only if some node has its manifest.
@@ -150,11 +150,14 @@ class RegistryCheck:
         verdict = partial(RegistryVerdict, error=None if error is None else str(error), fetched_bytes=0)
         if error is not None and not is_refusal(error):
             return verdict(outcome="unanswered")
-        if (error is not None or secret is not None) and await self._is_denied(image, secret):
+        if await self._is_denial(image, secret, error):
             return verdict(outcome="rejected" if await self._is_rejected(image, secret, error) else "denied")
         return verdict(outcome="accepted" if error is None else "refused")
 
-    async def _is_denied(self, image: ImageReference, secret: str | None) -> bool:
+    async def _is_denial(self, image: ImageReference, secret: str | None, error: PeerdError | None) -> bool:
+        """Return whether the pod is denied the whole repository. Without a secret, the node credential decides."""
+        if secret is None and not isinstance(error, UpstreamDenied):
+            return False
         request, facts = in_repository(image.location, Identity(secret)), self.access.authorizer.facts
         return facts.of(request.scope).denies((await facts.principals(request, request.client)).presented)
 

@@ -265,8 +265,9 @@ class _Collector:
         named += [(one.image.reference, one.image.policy, "") for one in spec.volumes if one.image]
         images = []
         for text, policy, image_id in named:
-            # The kubelet pulls no image with an invalid name, whatever the registry does.
-            if policy != "Never" and (image := _image(text)) is not None:
+            if (image := _image(text)) is None:
+                return  # This pod cannot start, whatever the registry does.
+            if policy != "Never":
                 images.append(image)
                 self._add_running(image, _image(image_id.rpartition("://")[2]))
         secrets = tuple(f"{workload.namespace}/{one.name}" for one in spec.secrets if one.name)
@@ -345,7 +346,7 @@ def _credential(entry: Mapping[str, object]) -> Credential | None:
         case {"auth": str(auth)} if auth:
             return Credential.from_basic(f"Basic {auth}")
         case {"username": str(username), "password": str(password)}:
-            return Credential(username, password)
+            return Credential(*(one.encode(errors="replace").decode() for one in (username, password)))
     return None
 
 

@@ -115,6 +115,7 @@ def test_list_is_not_held_in_memory() -> None:
         (owned(pod("etcd-node-1", APP), "Node", "node-1"), ("Pod", "etcd-node-1")),
         (owned(pod("a", APP), "Job", "migrate-2") | {"status": {"phase": "Succeeded"}}, None),
         (owned(pod("a", APP), "DaemonSet", "peerd", app="peerd"), None),
+        (pod("typo", "app::1"), None),
     ],
 )
 def test_workload_of_a_pod(one: Object, workload: tuple[str, str] | None) -> None:

@@ -57,6 +57,10 @@ class Origin:
         """All paths with a script."""
         return list(self._scripts)
 
+    @property
+    def request_count(self) -> int:
+        return len(self._server.asked)
+
     def asked_for(self, path: str) -> list[Asked]:
         """All requests for a path so far."""
         return [asked for asked in self._server.asked if _path(asked) == path]

@@ -32,6 +32,7 @@ SECONDS_MAX = 240  # Swagger UI needs far more CPU time than the status page.
 STATUSES = {
     "purge_content": 404,  # The preset names nothing.
     "get_preheat": 404,  # An ID is known only after the preheat has started.
+    **dict.fromkeys(("check_at_registry", "simulate_pull", "select_authorized"), 403),  # A browser has no key.
     "get_docs_with_slash": 200,  # The browser follows the redirect.
 }
 

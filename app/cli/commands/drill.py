@@ -11,7 +11,7 @@ import click
 from app.api_client.node import NodeClient, recognise
 from app.cli.node_option import json_option, keyed_node_option
 from app.cli.options import ExampleCommand
-from app.cli.texts import bytes_text, json_text, name_text, names_text
+from app.cli.texts import bytes_text, json_text, name_text
 from app.content.json_text import json_fields
 from app.drill.json_objects import objects_in
 from app.drill.report import Report, report_of
@@ -80,7 +80,7 @@ def _lines(report: Report) -> Iterator[str]:
     if report.denied_secrets:
         yield from ("", "Denied pull secrets, now also during an outage:")
     for one in report.denied_secrets:
-        yield f"  {one.secret}  {names_text(list(one.denied_in), len(one.denied_in))}"
+        yield f"  {one.secret}  {', '.join(one.denied_in)}"
 
 
 def _attention(report: Report) -> Iterator[str]:
