@@ -55,6 +55,9 @@ ROUTES = {
     "/api/v1/images": {"get"},
     "/api/v1/events": {"get"},
     "/api/v1/preheat": {"post"},
+    "/api/v1/drill/check": {"post"},
+    "/api/v1/drill/simulation": {"post"},
+    "/api/v1/drill/authorized": {"post"},
     "/api/v1/preheat/{id}": {"get"},
 }
 

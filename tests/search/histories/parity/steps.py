@@ -202,6 +202,14 @@ class _Plots:
         tag, node = self._tag(RED, BLUE), self._node()
         return [self._pull("ann", tag, node), self._step("start_with_many_passwords", node, "cloud", tag)]
 
+    def drill(self) -> list[Step]:
+        """A drill, perhaps for a pod from before peerd, or for one whose node or secret was replaced."""
+        person, node = self._member(tag := self._tag()), self._node()
+        pull, early = self._pull(person, tag, node), Step("start_pod_past", (node, person, tag))
+        before = [[], [], [early], [early, Step("push", (tag,))], [pull, Step("revoke", (person,))]]
+        before += [[pull, Step("replace", (node,), 6)]] * self._replaces_nodes
+        return [*self._rng.choice(before), Step("drill", self._rng.choice(((), ("--fetch",))))]
+
     def any(self) -> list[Step]:
         weights: dict[Plot, int] = {
             self.pulls: 6,
@@ -224,6 +232,7 @@ class _Plots:
             self.disruption: 5,
             self.many_repositories: 2,
             self.many_passwords: 1,
+            self.drill: 12,
         }
         return self._rng.choices(list(weights), list(weights.values()))[0]()
 

@@ -10,6 +10,7 @@ from tests.search.histories.clients import ask, tag_path
 from tests.search.histories.history import FORMER, History, Step
 from tests.search.histories.machine import CACHE_KIB, Machine, Options
 from tests.search.histories.parity.catalog import SERVICES, TAGS, TEAM_HOST, forgery, image_at, own_layer
+from tests.search.histories.parity.drill import Drill
 from tests.search.histories.parity.leak import store_leak
 from tests.search.histories.parity.pull import WITH_PEERD, WITHOUT_PEERD, Pull, Wanted
 from tests.search.histories.parity.registries import FAILED_LOGINS_MAX, Registries, secret_of
@@ -182,6 +183,18 @@ class WorldOfParity(World):
 
         of_node = await outcome(basic(ROBOT, self.upstream.password)) if machine.has_credential else None
         return Outcomes(await outcome(user and secret_of(user)), of_node)
+
+    async def drill(self, *options: str) -> None:
+        """`peerd drill` for the latest pods. Some earlier pods have ended, and must not lose their cover."""
+        tried, drill = list(self._tried), Drill(self, self._folder, self._history.tried_in[0])
+        await drill.run(tried[-4:], tried[-8:-4], fetches="--fetch" in options, has_imports=bool(self._local_images))
+
+    async def start_pod_past(self, name: str, person: str | None, tag: str) -> None:
+        """As before peerd was installed."""
+        machine, user, wanted = self.machines[name], self.user(person), Wanted(HOST, *tag.split(":"))
+        self._tried[user, wanted] = None
+        if (image := (await self._without_peerd(machine, user, wanted)).own) is not None:
+            machine.containerd.store(image)
 
     # Other clients
 

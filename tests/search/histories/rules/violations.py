@@ -14,6 +14,8 @@
 11. In an outage, the newest answer that any node has heard counts, about a client and about a tag. No verdict means no,
     and the repository must contain the digest.
 12. A pull still gets from peerd what it may have: without a detour while the registry is up, and also in an outage.
+13. What a drill calls safe starts in an outage that follows at once. No pull fails because of a drill, unless the
+    registry has refused it.
 
 They look at responses, at the disks, at what nodes report, and at the model of upstream. None asks the product whether
 something is right. `limits` has their exceptions.
