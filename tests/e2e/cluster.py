@@ -6,6 +6,7 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
+from typing import Any
 
 from app import __version__
 from tests.containerd.network import Host, Network
@@ -95,12 +96,12 @@ class Cluster:
         return {taint["key"] for taint in self.get(f"node {node.name}")["spec"].get("taints", [])}
 
     @contextmanager
-    def new_node(self, taint: str, preloaded: Sequence[Path] = ()) -> Iterator[Node]:
-        """Add an empty node within this block, and then delete it as an autoscaler would."""
+    def new_node(self, taint: str, preloaded: Sequence[Path] = (), **options: Any) -> Iterator[Node]:
+        """Add an empty node within this block, and then delete it as an autoscaler would. `Node` has the options."""
         host = self._network.host(next(self._numbers))
         if self._blocks_pod_network:
             _pod_blocking_rule("add", host)
-        node = Node(host, self.folder, self._control, taint=taint, preloaded=preloaded)
+        node = Node(host, self.folder, self._control, taint=taint, preloaded=preloaded, **options)
         try:
             self._wait_until_ready(node)
             yield node

@@ -25,6 +25,9 @@ _PROVIDERS = "eks/image-credential-provider"
 _CONTAINERD = """\
 version = 3
 
+[plugins."io.containerd.cri.v1.images"]
+discard_unpacked_layers = {discards_layers}
+
 [plugins."io.containerd.cri.v1.images".pinned_images]
 sandbox = "{pause}"
 
@@ -36,10 +39,21 @@ cni.bin_dirs = ["{plugins}"]
 
 
 class Node:
-    """A node that boots at once. It registers with `taint`, and has the images in the archives `preloaded`."""
+    """A node that boots at once. It registers with `taint`, and has the images in the archives `preloaded`.
+
+    `kubelet` has more settings for its kubelet.
+    """
 
     def __init__(
-        self, host: Host, parent: Path, control: ControlPlane, *, taint: str = "", preloaded: Sequence[Path] = ()
+        self,
+        host: Host,
+        parent: Path,
+        control: ControlPlane,
+        *,
+        taint: str = "",
+        preloaded: Sequence[Path] = (),
+        discards_layers: bool = False,
+        **kubelet: object,
     ) -> None:
         number = host.address.rpartition(".")[2]
         self.name = f"node-{number}"
@@ -48,7 +62,7 @@ class Node:
         output_of(host.command("ip", "route", "add", SERVICES, "via", control.host.address))
         output_of(control.host.command("ip", "route", "add", pods, "via", host.address))
         folder = parent / self.name
-        write_files(folder / "etc", _configuration(control, pods))
+        write_files(folder / "etc", _configuration(control, pods, kubelet, discards_layers=discards_layers))
         shutil.copy(Path(__file__).with_name("credential_provider.sh"), folder / "etc" / _PROVIDERS / "plugin")
         for archive in preloaded:
             (folder / archive.name).symlink_to(archive)
@@ -100,7 +114,9 @@ class Node:
         return int(Path(f"/proc/{self.program.pid}/task/{self.program.pid}/children").read_text())
 
 
-def _configuration(control: ControlPlane, pods: str) -> dict[str, str]:
+def _configuration(
+    control: ControlPlane, pods: str, more: dict[str, object], *, discards_layers: bool
+) -> dict[str, str]:
     """The node's files in /etc."""
     addresses = {"type": "host-local", "ranges": [[{"subnet": pods}]], "routes": [{"dst": "0.0.0.0/0"}]}
     bridge = {"type": "bridge", "isGateway": True, "ipam": addresses}
@@ -121,7 +137,9 @@ def _configuration(control: ControlPlane, pods: str) -> dict[str, str]:
         "hosts": "127.0.0.1 localhost\n",
         "resolv.conf": f"nameserver {control.host.address}\n",
         "cni/net.d/pods.conflist": json.dumps({"cniVersion": "1.0.0", "name": "pods", "plugins": [bridge]}),
-        "containerd/config.toml": _CONTAINERD.format(pause=PAUSE, plugins=network_plugins()),
+        "containerd/config.toml": _CONTAINERD.format(
+            pause=PAUSE, plugins=network_plugins(), discards_layers=json.dumps(discards_layers)
+        ),
         f"{_PROVIDERS}/config.json": configuration(entry("gcr.io")),
-        "kubelet.json": json.dumps(kubelet),
+        "kubelet.json": json.dumps(kubelet | more),
     }

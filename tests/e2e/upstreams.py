@@ -1,15 +1,18 @@
 """What the cluster sees of the internet: four registries, a file server and a model hub, under the manual's names."""
 
 import itertools
+import ssl
 from collections.abc import Iterator
 from contextlib import ExitStack, closing, contextmanager
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
 
 from tests.containerd.network import Host, Network
 from tests.support import made
+from tests.support.commands import output_of
 from tests.support.http_server import Handler, Server
 from tests.support.hub import Hub
 from tests.support.needs import installed
@@ -55,6 +58,7 @@ class Upstreams:
         public: Docker Hub, quay.io and registry.k8s.io.
         with_password: public.ecr.aws, which wants `Basic`.
         with_tokens: ghcr.io and gcr.io. The password may pull acme/private, and the nodes' provider acme/cloud.
+        rights: the repositories that each `user:password` may pull there.
         addresses: by name, for the cluster's DNS.
         file_bytes: the size of each body that the file server has sent.
     """
@@ -63,6 +67,7 @@ class Upstreams:
         self.addresses: dict[str, str] = {}
         self.file_bytes: list[int] = []
         self._storage = storage
+        self._authority = authority
         self._hosts: dict[str, Host] = {}
         numbers = itertools.count(200)
 
@@ -88,6 +93,7 @@ class Upstreams:
         self._quay_tls = authority.server("quay.io")
         self.with_password = registry("public.ecr.aws", with_password=True)
         self._tokens = _Tokens(stack, host(TOKEN_SERVER), folder, authority)
+        self.rights = self._tokens.rights
         self.with_tokens = registry("ghcr.io", "gcr.io", auth=self._tokens.config)
         web = host(FILE_SERVER)
         files = web.inside(lambda: Server((web.address, 443), _Files, self, authority.server(FILE_SERVER)))
@@ -116,6 +122,28 @@ class Upstreams:
                 self.hub.failing = None
 
     @contextmanager
+    def dropping_packets(self) -> Iterator[None]:
+        """Within this block, all upstreams drop the packets for their HTTPS port."""
+        rules = "table inet outage { chain input { type filter hook input priority 0; tcp dport 443 drop; }; }"
+        with ExitStack() as stack:
+            for host in {one.address: one for one in self._hosts.values()}.values():
+                output_of(host.command(installed("nft", "nftables"), rules))
+                stack.callback(output_of, host.command(installed("nft", "nftables"), "delete table inet outage"))
+            yield
+
+    @contextmanager
+    def rate_limiting(self) -> Iterator[None]:
+        """Within this block, all registries respond with 429."""
+        with ExitStack() as stack:
+            for registry in (self.own, self.public, self.with_password, self.with_tokens):
+                names = [name for name, one in self._registries.items() if one is registry]
+                host, tls = self._hosts[names[0]], ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+                tls.load_cert_chain(self._authority.issue(*names))
+                stack.enter_context(registry.program.stopped())
+                stack.enter_context(closing(host.inside(partial(Server, (host.address, 443), _RateLimit, self, tls))))
+            yield
+
+    @contextmanager
     def quay_failing(self) -> Iterator[set[str]]:
         """Within this block, quay.io responds with 503. Yields the `User-Agent` of its clients."""
         clients: set[str] = set()
@@ -132,7 +160,8 @@ class _Tokens:
     def __init__(self, stack: ExitStack, host: Host, folder: Path, authority: Authority) -> None:
         origin = host.inside(lambda: stack.enter_context(Origin.running(authority.server(TOKEN_SERVER))))
         of_nodes = {f"cloud:of-node-{number}": ["acme/cloud"] for number in range(100)}
-        self.config = TokenServer(origin, folder, {f"{USER}:{PASSWORD}": ["acme/private"], **of_nodes}).config
+        self.rights = {f"{USER}:{PASSWORD}": ["acme/private"], **of_nodes}
+        self.config = TokenServer(origin, folder, self.rights).config
         self.config["token"]["realm"] = f"https://{TOKEN_SERVER}/token"
         self._host = host
         self._target = "127.0.0.1", urlsplit(origin.url).port
@@ -155,6 +184,11 @@ class _Unavailable(Handler):
     def respond(self) -> None:
         self.server.owner.add(self.headers.get("User-Agent", ""))
         self.send(503, b"", {})
+
+
+class _RateLimit(Handler):
+    def respond(self) -> None:
+        self.send(429, b"", {})
 
 
 class _Files(Handler):
