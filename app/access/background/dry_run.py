@@ -168,8 +168,9 @@ class OnNewNode(Fallbacks):
         """Count and log nothing, because no real client is served."""
 
     async def _consult(self, request: AccessRequest[Any], key: ContentKey) -> Knowledge:
+        """Leave out what this node would not send to a peer, such as its own access and its 404s."""
         known = await super()._consult(request, key)
-        return replace(known, facts=Facts(one for one in known.facts if one.principal != THIS_NODE))
+        return replace(known, facts=Facts(filter(known.facts.is_for_peers, known.facts)))
 
     async def _serve[T](
         self,
