@@ -45,11 +45,18 @@ class Progress:
         if goal is None or (wanted and goal["version"] not in [one.id for one in versions[wanted.number - 1 :]]):
             rule = 4 if upstream else 3 if self._kept.newest(tag) else 5
             violation = Violation(rule, f"{wanted or tag} does not become ready: {self._states()}")
-        elif upstream and any(one["state"] == "ready" for one in goal["remarks"]):
+        elif upstream and any(
+            self._can_ask(name, wanted) for one in goal["remarks"] if one["state"] == "ready" for name in one["names"]
+        ):
             violation = Violation(4, f"the keepers of {wanted} do not find upstream again: {self._states()}")
         else:
             return None
         return violation, self._limit_of_fetch(tag) if upstream else self._limit_of_rescue(tag, wanted, named)
+
+    def _can_ask(self, name: str, version: Version) -> bool:
+        """Whether upstream gives a keeper a version. One without a credential keeps what pods have pulled."""
+        is_private_image = is_image(version.tag) and version.repository in self._upstream.private
+        return self._world.machines[name].has_credential or not is_private_image
 
     def _looks_deleted(self, tag: str) -> bool:
         """Whether the registry denies a keeper an image that stays public, as Docker Hub does after a deletion."""
