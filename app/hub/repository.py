@@ -8,7 +8,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 
 from app.access.checks.content_access import ContentAccess
-from app.access.outages import Fallback, NoUsableResponse, Waiter
+from app.access.outages import MANIFEST_SECONDS, SILENT_SECONDS, Fallback, NoUsableResponse, Waiter
 from app.content.location import FileAtUrl
 from app.content.login_pages import is_page
 from app.content.names import Resolution
@@ -132,7 +132,9 @@ class Repository:
                 self.access.authorizer.fallbacks.served_stale("model", location, response_date, reason)
                 return await without_hub(known)
 
-            return Fallback(serve, needs_outage=known is None, is_reusable=False)
+            # A derived page lacks fields, so it is worth a longer wait for the hub's own.
+            seconds = SILENT_SECONDS if known else MANIFEST_SECONDS
+            return Fallback(serve, seconds, needs_outage=known is None, is_reusable=False)
 
         if self.version.is_current:
             request = (location.url, self.version.is_private)

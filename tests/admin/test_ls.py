@@ -155,14 +155,14 @@ def test_cluster(world: World, tmp_path: Path) -> None:
             pull(node, world, "open/app")
         get(nodes[1], f"/blobs/{url}")
         peerd(nodes[1], "preheat", "--nodes", "1", "hf://org/open")
-        assert url in peerd(nodes[1], "ls").stdout
-        assert "[red]" in peerd(nodes[1], "status").stdout
+        assert public_name(url) in peerd(nodes[1], "ls").stdout
+        assert "[red]" not in peerd(nodes[1], "status").stdout
 
         listed = json.loads(ls_cluster(nodes[0], "--json").stdout)
         assert (listed["nodes"], listed["missing"]) == (3, [])
         assert sorted(one["kind"] for one in listed["items"]) == ["file", "image", "model"]
         rows = {one["kind"]: (one["name"], one["complete_nodes"]) for one in listed["items"]}
-        assert (rows["image"], rows["file"]) == (("reg.test/open/app:v1", 2), (url, 1))
+        assert (rows["image"], rows["file"]) == (("reg.test/open/app:v1", 2), (public_name(url), 1))
         assert [one["size_bytes"] for one in listed["items"] if one["kind"] == "model"] == [120_500]
         assert "1 of 3 are shown" in ls_cluster(nodes[0], "--limit", "1").stderr
 
@@ -230,7 +230,7 @@ def test_unusual_content_is_listed_clearly(world: World, tmp_path: Path) -> None
         output = peerd(node, "ls").stdout
     assert re.search(r"plain\.test/huge:1 +\? ", output)
     assert "secret" not in output
-    assert len(set(re.findall(r"/changing \((\w+)\)", output))) == 2
+    assert len(set(re.findall(r"/…\w{8} \((\w+)\)", output))) == 2
 
 
 def test_savings_are_those_of_all_nodes_that_answer(blob_store: BlobStore, tmp_path: Path) -> None:

@@ -15,6 +15,7 @@ from app.api_client.pull import pull_image
 from app.content.image_walk import INDEX_DEPTH_MAX
 from app.content.manifest_document import Platform
 from app.content.reference import ImageReference
+from app.content.url_names import public_name
 from tests.admin.conftest import client, wait_until_ended
 from tests.admin.images import MIB, NAME, GatedRegistry, image, layer, push_nested
 from tests.conftest import Cluster
@@ -125,7 +126,7 @@ def test_an_image_is_preheated_on_the_requested_number_of_nodes(
 def test_a_file_is_preheated_on_all_nodes(patient_nodes: list[Node], blob_store: BlobStore) -> None:
     url, data = blob_store.publish("preheated.bin", 5 * MIB + 1)
     done = preheat_at(patient_nodes[0], f"{url}?sv=1&sig=secret")
-    assert (done.state, done.references) == ("finished", [f"{url}?…"])
+    assert (done.state, done.references) == ("finished", [f"{public_name(url)}?…"])
     assert {(node.done_bytes, node.total_bytes) for node in done.nodes} == {(len(data), len(data))}
     for node in patient_nodes:
         assert node.ask(f"/blobs/{url}").body == data

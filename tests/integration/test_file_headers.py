@@ -6,6 +6,7 @@ from pathlib import Path
 import pytest
 
 from app.api_client import api
+from app.content.url_names import public_name
 from tests.access.in_process import local_node
 from tests.access.pulls import NOW
 from tests.access.varying import AS_FILE, BY_TIME, HASH, TOKEN, body, choosing, downloads
@@ -105,8 +106,8 @@ def test_name_of_a_file_behind_a_token_is_not_listed(origin: Origin, nodes: list
     shown = origin.at("/shown-name", script)
     assert body(nodes[0], hidden, TOKEN) == body(nodes[0], shown, AS_FILE) == b"listed?"
     listed = nodes[0].ask("/api/v1/items").body
-    assert b"shown-name" in listed
-    assert b"hidden-name" not in listed
+    assert public_name(shown).encode() in listed
+    assert public_name(hidden).encode() not in listed
 
 
 def test_response_headers_arrive_on_all_nodes(origin: Origin, nodes: list[Node]) -> None:

@@ -261,6 +261,7 @@ def test_only_content_that_upstream_still_has_yields_to_the_reserve(
     hub.repository("org/yielding").push({"model.bin": content("yielding", 8 * MIB)})
     origin.at("/yielding", file(bytes(8 * MIB), ETag='"1"'))
     names = [f"{NAME}/yielding:1", "hf://org/yielding@main", f"{origin.url}/yielding"]
+    shown = [*names[:2], public_name(names[2])]
     (tmp_path / "disk").mkdir()
     with memory_disk(tmp_path / "disk", 100 * MIB) as disk:
         options = ["--cache-dir", f"{disk}/cache", "--cache-min-free", "16%", "--hub", f"hf={hub.url}", *STORAGE_OF_HUB]
@@ -277,7 +278,7 @@ def test_only_content_that_upstream_still_has_yields_to_the_reserve(
             (disk / "yet more").write_bytes(bytes(10 * MIB))
 
             node.program.wait_until(
-                lambda: all("free space on its disk" in reasons(node, one) for one in names), "out of room"
+                lambda: all("free space on its disk" in reasons(node, one) for one in shown), "out of room"
             )
 
             node.wait_for_metric("peerd_kept_bytes", deleted.size)

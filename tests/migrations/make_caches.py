@@ -33,7 +33,7 @@ def make(stored: StoredCache, folder: Path) -> None:
     with scenario.upstreams():
         with release(keeps=False) as node:
             assert served_by(node, scenario.leaked)
-        for name in ("consent", "refused"):
+        for name in ("consent", "refused", "facts"):
             shutil.rmtree(cache_dir / "v2" / name, ignore_errors=True)
         with release(keeps=stored.keeps) as node:
             fill(node, stored, scenario)

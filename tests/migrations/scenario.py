@@ -206,7 +206,7 @@ def assert_serves(node: Node, scenario: Scenario, expected: set[str]) -> None:
     """Assert that a node comes to serve exactly these requests, and never serves another one meanwhile."""
 
     def is_all(served: set[str]) -> bool:
-        assert served - expected == set()
+        assert served <= expected, served - expected
         return served == expected
 
     node.program.wait_until(partial(served_by, node, scenario.requests), f"serving {sorted(expected)}", holds=is_all)

@@ -82,8 +82,7 @@ def test_node_starts_on_a_full_disk_and_the_next_start_finishes(tmp_path: Path, 
 
 def test_deleting_the_records_opens_nothing(tmp_path: Path) -> None:
     scenario, cache_dir = LAST.scenario(), LAST.unpack(tmp_path / "cache")
-    for name in ("consent", "refused"):
-        shutil.rmtree(cache_dir / "v2" / name)
+    shutil.rmtree(cache_dir / "v2/facts")
     (cache_dir / "v2/labels.json").unlink()
     with running_node(tmp_path, cache_dir, scenario) as node:
         assert served_by(node, scenario.strangers | scenario.revoked) == set()

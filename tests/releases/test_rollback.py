@@ -37,7 +37,7 @@ def test_deleted_records_open_nothing_after_a_rollback(tmp_path: Path) -> None:
         assert served_by(node, scenario.leaked) == {LEAKED}
 
     for run in (release, this_tree, release):
-        for name in ("consent", "refused"):
+        for name in ("consent", "refused", "facts"):
             shutil.rmtree(tmp_path / "cache/v2" / name, ignore_errors=True)
         with run(keeps=False) as node:
             assert node.metric("peerd_cache_bytes") > 0

@@ -171,6 +171,7 @@ class Clients:
                     return True
         message = f"{tag} is ready, but in the outage {outage!r}, {promise.client} at {machine.name} has got {got}"
         has_page = any((machine.name, user) in self._upstream.unjudged_pages for user in promise.users if user)
+        has_page |= outage == PAGE and any(promise.users) and not self._world.kept.can_judge_page(version)
         credentials = (user or ROBOT for user in promise.users if user or machine.has_credential)
         is_denied_again = any(self._world.ready.may_be_denied_again(one, version.repository) for one in credentials)
         limit = promise.limit_in(outage) or first_of(
