@@ -7,6 +7,8 @@ holds when they are gone.
 `app.drill` uses `OnNewNode`, whose peers are all nodes of the cluster.
 """
 
+import asyncio
+import time
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field, replace
 from functools import partial
@@ -31,12 +33,14 @@ from app.access.rules.facts import (
     Facts,
     content_id,
 )
+from app.concurrency.tasks import Tasks
 from app.content.key import ContentKey
 from app.content.location import Requested
 from app.content.names import Name
 from app.content.requester import Requester
 from app.errors import PeerdError, UpstreamDown
 from app.response_date import ResponseDate
+from app.upstream.lookup_progress import Probed
 
 # ruff: noqa: ARG002 -- the arguments are those of the base classes
 
@@ -197,7 +201,7 @@ class EndlessOutage(OutageDetector):
     """Treats upstream as always down."""
 
     def __init__(self) -> None:
-        pass
+        super().__init__(lambda *_: asyncio.sleep(0, Probed.DOWN), tasks=Tasks(), ttl_seconds=0.0, clock=time.monotonic)
 
     async def result_or_fallback[T](
         self, waiter: Waiter, location: Requested, ask: Callable[[], Awaitable[T]], find_fallback: FindFallback[T]
