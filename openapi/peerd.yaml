@@ -1180,6 +1180,7 @@ paths:
                     digest: sha256:151d6fa038e2310ce61a8d19738061032ef8cb3951f05466a321c0c9fc077ceb
                     state: complete
                     error: null
+                    stale_tag: false
                     before_peerd: false
                     started_at: "2025-06-01T09:23:45Z"
                     seconds: 6.4

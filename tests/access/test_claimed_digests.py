@@ -10,6 +10,7 @@ from unittest.mock import patch
 import pytest
 
 from app.access.checks.authorizer import STILL_PUBLIC_MS
+from app.access.records.local import PUBLIC_MS
 from app.access.records.peers import Question
 from app.access.records.store import now_ms
 from app.access.rules.decision import ANONYMOUS
@@ -61,11 +62,11 @@ def test_copy_that_arrives_during_the_download_is_not_used(world: World, tmp_pat
 def test_only_a_fresh_verdict_makes_a_layer_public_for_other_hosts(
     world: World, tmp_path: Path, is_fresh: bool
 ) -> None:
-    layer = world.images["open/app"].layer
+    layer, began = world.images["open/app"].layer, now_ms()
     with local_node(tmp_path, *world.options) as node:
         assert gets(node, blob("open/app", layer)) == layer
 
-        with patch("app.access.records.local.PUBLIC_MS", 3_600_000 if is_fresh else 0):
+        with patch("app.access.records.local.now_ms", return_value=began if is_fresh else now_ms() + 2 * PUBLIC_MS):
             assert (gets(node, blob("own/app", layer, world.own.netloc)) == layer) == is_fresh
 
 

@@ -7,6 +7,7 @@ from app.errors import UpstreamDenied, UpstreamDown, UpstreamUnavailable
 from app.keep.rules import (
     CopyState,
     Deleted,
+    Followed,
     LookupFailed,
     Outage,
     Resolved,
@@ -20,10 +21,12 @@ from app.keep.rules import (
 
 @pytest.mark.parametrize("copy", CopyState)
 def test_next_step_is_as_in_the_theory_of_operation(copy: CopyState) -> None:
-    answers = [Resolved(), Outage(), Deleted(SeenVersion("a", 1.0)), LookupFailed(UpstreamUnavailable("no"))]
-    rows = [line.split() for line in (keep.__doc__ or "").splitlines()]
-    assert ["copy", *(type(answer).__name__ for answer in answers)] in rows
-    assert [copy.name, *(next_step(copy, answer).name for answer in answers)] in rows
+    version = SeenVersion("a", 1.0)
+    columns = [[Resolved()], [Outage(), Deleted(version), Followed(version)], [LookupFailed(UpstreamUnavailable("no"))]]
+    rows = [line.replace(",", "").split() for line in (keep.__doc__ or "").splitlines()]
+    assert ["copy", *(type(answer).__name__ for column in columns for answer in column)] in rows
+    steps = [step for column in columns for step in {next_step(copy, answer).name for answer in column}]
+    assert [copy.name, *steps] in rows
 
 
 def test_version_that_was_seen_last_wins_in_any_order() -> None:

@@ -23,7 +23,7 @@ from app.content.reference import FileSelection
 from app.content.requester import Requester
 from app.observability.formats import BlobDownload, Totals
 from app.observability.upstream_copies import Received
-from app.peer_rpc import calls, documents, reports
+from app.peer_rpc import calls, documents, held_blobs, reports
 from app.peer_rpc.access_facts import FactsClient, access_routes
 from app.peer_rpc.documents import Document, PartQuestion
 from app.peer_rpc.request_collapsing import CollapsingRoutes, PeerCollapser
@@ -62,6 +62,7 @@ PULL = {
     "digest": "digest",
     "state": "complete",
     "error": "error",
+    "stale_tag": False,
     "before_peerd": False,
     "started_at": "2026-01-02T00:00:00Z",
     "seconds": 2.5,
@@ -272,6 +273,8 @@ DOCUMENTS: list[tuple[Document, dict[str, Any]]] = [
         },
     ),
     (documents.TagAnswer(SCOPE.identity), {"name": SCOPE.identity, "answer": None}),
+    (held_blobs.WantedBlobs("abcd", "reg.test", ()), {"scope": "abcd", "host": "reg.test", "digests": []}),
+    (held_blobs.HeldBlobs(()), {"digests": []}),
     (documents.KeptScope("abcd"), {"scope": "abcd"}),
     (documents.PageFound(is_page=True), {"is_page": True}),
     (documents.ReplacedFile("abcd", "url:1"), {"name": "abcd", "key": "url:1"}),
@@ -297,6 +300,7 @@ def test_methods_and_paths() -> None:
         "PULLS": "POST /pulls PullsRequest NodePulls",
         "IMAGE_BLOBS": "POST /image-blobs ImageDigest BlobIds",
         "DOWNLOADS": "POST /downloads BlobIds BlobDownloads",
+        "HELD": "POST /held WantedBlobs HeldBlobs",
         "GOALS": "POST /goals GoalQuestion GoalReports",
         "FACTS": "POST /facts FactsMessage FactsMessage",
         "PAGE": "POST /page KeptScope PageFound",

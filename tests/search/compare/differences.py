@@ -285,6 +285,7 @@ INTENDED: dict[str, Callable[[Difference], bool] | None] = {
     "No pull secret during an outage": _no_secret_in_outage,
     "Kept images that are deleted": None,
     "A manifest that fails only by its digest": _fails_only_by_digest,
+    "A registry that redirects to another registry": None,
     "Links that work once": None,
     "A file with only `server`": None,
     "Pulls that the registry does not count": lambda one: one.aspect == "counting",
