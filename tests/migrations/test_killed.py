@@ -15,7 +15,7 @@ from tests.cache.unopened import unopened_cache
 from tests.keep.lists import write_list
 from tests.migrations.stored import CACHES
 from tests.support.commands import output_of
-from tests.support.releases import LAST_RELEASE, ROOT
+from tests.support.releases import ROOT
 from tests.support.trees import files_in
 
 pytestmark = pytest.mark.system
@@ -23,7 +23,7 @@ pytestmark = pytest.mark.system
 OLD_STORES = ("v2/consent/", "v2/refused/", "v2/access/")
 
 
-@pytest.mark.parametrize("version", ["0.1.0", "0.4.0", LAST_RELEASE.version])
+@pytest.mark.parametrize("version", ["0.1.0", "0.4.0", "0.8.0"])
 def test_next_start_finishes_the_migration(tmp_path: Path, version: str) -> None:
     stored, keep_list, copies = CACHES[version], tmp_path / "peerd.yaml", tmp_path / "copies"
     write_list(keep_list, stored.scenario().keep_list)
