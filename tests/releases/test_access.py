@@ -17,11 +17,14 @@ from tests.support.made import content
 from tests.support.nodes import Node, end_node
 from tests.support.oci import CONFIG, descriptor, document
 from tests.support.origin import Origin, always, file
-from tests.support.releases import LAST_RELEASE, RELEASES
+from tests.support.releases import RELEASES
 from tests.upstream.conversation import response
 from tests.upstream.registry import write_auths
 
 pytestmark = pytest.mark.system
+
+WITH_RECORDS = RELEASES["0.8.0"]
+"""The last release whose records of access need a migration."""
 
 ALWAYS_ASK = ("--tag-ttl", "0", "--consent-ttl", "0")
 FOREIGN_LAYER = "application/vnd.oci.image.layer.nondistributable.v1.tar+gzip"
@@ -55,7 +58,7 @@ def test_grants_stay_with_their_clients(tmp_path: Path, origin: Origin) -> None:
     public, private = Repository(origin, "public"), Repository(origin, "private", {ALICE, BOB})
     data = content("file", 5000)
     signed, closed = (f"/blobs/{origin.at(path, file(data, ETag='1'))}" for path in ("/signed", "/closed"))
-    with running_releases(tmp_path, [LAST_RELEASE], *options_for(origin)) as (node,):
+    with running_releases(tmp_path, [WITH_RECORDS], *options_for(origin)) as (node,):
 
         def check() -> None:
             assert public.parts_for(node) == private.parts_for(node, ALICE) == ALL_PARTS
@@ -79,7 +82,7 @@ def test_grants_stay_with_their_clients(tmp_path: Path, origin: Origin) -> None:
 def test_each_refusal_keeps_its_reach(tmp_path: Path, origin: Origin) -> None:
     repositories = {name: Repository(origin, name, {ALICE, BOB}) for name in (*REFUSALS, "accepted-again")}
     expected = {name: parts for name, (_, parts) in REFUSALS.items()} | {"accepted-again": ALL_PARTS}
-    with running_releases(tmp_path, [LAST_RELEASE], *options_for(origin)) as (node,):
+    with running_releases(tmp_path, [WITH_RECORDS], *options_for(origin)) as (node,):
 
         def check() -> None:
             assert {name: one.parts_for(node, ALICE) for name, one in repositories.items()} == expected
@@ -104,7 +107,7 @@ def test_each_refusal_keeps_its_reach(tmp_path: Path, origin: Origin) -> None:
 
 def test_closed_file_stays_closed_if_that_record_was_lost(tmp_path: Path, origin: Origin) -> None:
     target = f"/blobs/{origin.at('/file', file(b'public at first', ETag='1'))}"
-    with running_releases(tmp_path, [LAST_RELEASE], *ALWAYS_ASK) as (node,):
+    with running_releases(tmp_path, [WITH_RECORDS], *ALWAYS_ASK) as (node,):
         records = node.cache_dir / "v2/consent"
         assert node.ask(target).status == 200
         shutil.copytree(records, tmp_path / "before")
@@ -122,7 +125,7 @@ def test_closed_file_stays_closed_if_that_record_was_lost(tmp_path: Path, origin
 
 def test_own_access_and_own_refusal_outlast_a_new_password(tmp_path: Path, origin: Origin) -> None:
     granted, refused = (Repository(origin, name, {basic("node", "monday")}) for name in ("granted", "refused"))
-    with running_releases(tmp_path, [LAST_RELEASE], *options_for(origin), *log_in(tmp_path, "monday")) as (node,):
+    with running_releases(tmp_path, [WITH_RECORDS], *options_for(origin), *log_in(tmp_path, "monday")) as (node,):
         assert granted.parts_for(node) == refused.parts_for(node) == ALL_PARTS
         refused.readers = set()
         wait_until_refused(node, lambda: refused.gets(node, "layer"))
@@ -141,7 +144,7 @@ def test_deletion_ends_a_401_but_no_refusal_by_404(tmp_path: Path, origin: Origi
     entries = [{"image": one.image, "node-selector": {"holds": "yes"}} for one in (hidden, plain)]
     options = [*write_list(tmp_path / "peerd.yaml", entries), *QUICK, *options_for(origin)]
     each = [log_in(tmp_path / "revoked", "revoked"), [*log_in(tmp_path / "valid", "valid"), "--node-label=holds=yes"]]
-    with running_releases(tmp_path, [LAST_RELEASE, THIS_TREE], *options, each=each) as (node, keeper):
+    with running_releases(tmp_path, [WITH_RECORDS, THIS_TREE], *options, each=each) as (node, keeper):
         wait(node, hidden.image, plain.image)
         for repository, refusal in ((hidden, NOT_FOUND), (plain, UNAUTHORIZED)):
             assert repository.parts_for(node) == ALL_PARTS
@@ -162,7 +165,7 @@ def test_image_that_was_kept_without_upstream_stays_closed(tmp_path: Path, origi
     """Upstream has given it to a client, but never to the node's own password, which all clients could use."""
     private, config = Repository(origin, "private", {ALICE}), tmp_path / "peerd.yaml"
     options = [*write_list(config, []), *QUICK, *options_for(origin), *log_in(tmp_path, "never accepted")]
-    with running_releases(tmp_path, [LAST_RELEASE], *options) as (node,):
+    with running_releases(tmp_path, [WITH_RECORDS], *options) as (node,):
         assert private.parts_for(node, ALICE) == ALL_PARTS
         private.trouble = OUTAGE
         write_list(config, [private.image])
