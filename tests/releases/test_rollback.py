@@ -147,7 +147,8 @@ def test_closed_repository_and_deleted_tag_survive_a_rollback(tmp_path: Path, or
         wait(node, kept.image)
         assert withdrawn.parts_for(node) == ALL_PARTS
         kept.readers, withdrawn.trouble = set(), NOT_FOUND
-        assert (kept.parts_for(node), withdrawn.gets(node, "tag")) == (ALL_PARTS, False)
+        node.program.wait_until(lambda: not withdrawn.gets(node, "tag"), "passing the 404 on")
+        assert kept.parts_for(node) == ALL_PARTS
         kept.trouble = withdrawn.trouble = OUTAGE
 
         for release in (LAST_RELEASE, THIS_TREE):
