@@ -4,6 +4,7 @@ import asyncio
 import logging
 import random
 from collections.abc import AsyncIterator, Callable, Mapping
+from concurrent.futures import Executor, ThreadPoolExecutor
 from contextlib import AsyncExitStack, asynccontextmanager, closing
 from dataclasses import dataclass, replace
 from functools import partial
@@ -16,12 +17,11 @@ from app.cache.chunk_cache import ChunkCache
 from app.cache.layout import Layout
 from app.concurrency.tasks import Tasks
 from app.concurrency.threads import Threads
-from app.containerd.mirrors import NodeMirrors
+from app.containerd.mirrors import NodeMirrors, registry_hosts, registry_tls, search_path
 from app.containerd.store import ContainerdStore, SharedBlobs
 from app.doctor.dns import WatchedDns
 from app.doctor.health import Health
 from app.doctor.helm_advice import HelmRelease
-from app.from_settings import certificates_of, opened_upstream
 from app.hub.hub import open_hubs
 from app.keep.build import Keeping
 from app.keep.keep_list.watch import ReadLabels, read_goals
@@ -50,13 +50,14 @@ from app.server.certificates import Certificates
 from app.server.handover import Handover, Inherited
 from app.server.messages import App
 from app.server.restricted import monitoring_only, pods_only
-from app.server.sockets import bound, listening
-from app.settings import Settings
+from app.server.sockets import ListenError, bound, check_addresses, listening
+from app.settings import Settings, SettingsError
 from app.swarm.advertiser import Advertiser
 from app.swarm.client import PeerClient
 from app.swarm.first_requests import FirstRequests
-from app.swarm.joining import joined
-from app.upstream import UpstreamSource
+from app.swarm.joining import joined, membership_of
+from app.upstream import UpstreamSource, upstream_config
+from app.upstream.policy import dns
 from peerd_gossip import Gossip
 
 log = logging.getLogger("peerd")
@@ -157,7 +158,7 @@ async def _open(settings: Settings, environ: Mapping[str, str], peer: socket | N
     """Open the cache and upstream, and join the cluster."""
     enter = stack.enter_async_context
     metrics = Metrics(settings.node_name)
-    certificates = certificates_of(settings)
+    certificates = _certificates_of(settings)
     _warn(settings, metrics)
     threads = await enter(Threads())
     advertiser = Advertiser()
@@ -371,6 +372,58 @@ async def _build(
         fast_path = FastPath(core.reader, transfers, metrics)
         seen_by_pods = replace(node, access=access_control.pod_access, skipped=None, fast_path=fast_path)
     return node, seen_by_pods, cluster.listener(core, access_control, threads, calls)
+
+
+async def check_options(settings: Settings, environ: Mapping[str, str]) -> None:
+    """Check the options without starting a node.
+
+    Raises the error with which the node would fail to start: ListenError, GossipError or SettingsError.
+    """
+    check_addresses(settings)
+    _certificates_of(settings)
+    if not settings.alone:
+        membership_of(settings)
+    with ThreadPoolExecutor(1) as unused:
+        async with opened_upstream(settings, environ, unused, on_refused=lambda _reason: None):
+            pass
+
+
+def _certificates_of(settings: Settings) -> Certificates | None:
+    """Load this node's certificate and the cluster's CA; return None without TLS. Raises ListenError."""
+    if settings.tls is None:
+        return None
+    try:
+        return Certificates(settings.tls)
+    except (OSError, ValueError) as error:
+        raise ListenError(f"--tls-ca, --tls-cert and --tls-key cannot be used: {error}") from error
+
+
+@asynccontextmanager
+async def opened_upstream(
+    settings: Settings,
+    environ: Mapping[str, str],
+    executor: Executor,
+    *,
+    on_refused: Callable[[str], None],
+    resolve: dns.Resolve = dns.resolve,
+) -> AsyncIterator[UpstreamSource]:
+    """Open the upstream source for this block; arguments as for `UpstreamSource.open`.
+
+    Raises SettingsError on entry.
+    """
+    async with AsyncExitStack() as stack:
+        try:
+            config = replace(
+                upstream_config(settings, environ),
+                registry_tls=lambda name, host, port: registry_tls(search_path(settings), name, host, port),
+                registry_hosts=lambda name: registry_hosts(search_path(settings), name, settings.http_addr),
+            )
+            source = await stack.enter_async_context(
+                UpstreamSource.open(config, executor, on_refused=on_refused, resolve=resolve)
+            )
+        except ValueError as error:
+            raise SettingsError(str(error)) from error
+        yield source
 
 
 def _warn(settings: Settings, metrics: Metrics) -> None:

@@ -15,12 +15,11 @@ from starlette.exceptions import HTTPException
 
 from app import __version__
 from app.api.routers import hub, routers
-from app.assembly import running
+from app.assembly import check_options, running
 from app.cache.layout import Layout
 from app.cache.ownership import CacheRefused, is_owned
 from app.concurrency.threads import share_heap
 from app.errors import PeerdError
-from app.from_settings import check_options
 from app.kubernetes.reporting import reporting
 from app.migrations import refuse_newer_format
 from app.observability import logs

@@ -23,11 +23,11 @@ from typing import Any
 from cachetools import FIFOCache, TTLCache
 
 from app.access.rules.decision import Denied
+from app.concurrency.response_outcome import ClientLeft, cause_of
 from app.concurrency.single_flight import mark_retrieved
 from app.concurrency.tasks import Tasks
 from app.content.location import BlobInRegistry, ManifestInRegistry, Requested
 from app.errors import LoginWanted, PeerdError, UpstreamLimited, UpstreamUnavailable, anew, without_frames
-from app.response_outcome import ClientLeft, cause_of
 from app.upstream.lookup_progress import LookupProgress, Probed, follow
 
 SUSPICION_SECONDS = 1.0

@@ -10,7 +10,6 @@ from app.admin.content_lists import ItemLists, Items
 from app.admin.node_stats import NodeStats
 from app.admin.preheat import Preheats
 from app.admin.pull_lists import PullLists
-from app.admin.puller import Puller
 from app.admin.purge import Purger
 from app.admin.stored_reports import StoredReports
 from app.concurrency.tasks import Tasks
@@ -25,6 +24,7 @@ from app.peer_rpc.calls import DOWNLOADS, HELD, IMAGE_BLOBS, ITEMS, LOAD, PROGRE
 from app.peer_rpc.documents import Load
 from app.peer_rpc.nodes import OtherNodes
 from app.pull_tracker.watch import Pulls
+from app.puller import Puller
 from app.resolver.build import Core
 from app.settings import Settings
 

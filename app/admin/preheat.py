@@ -18,13 +18,13 @@ from dataclasses import dataclass, field, replace
 from itertools import zip_longest
 
 from app.admin.jobs import JobList
-from app.admin.puller import Puller, PullJob
 from app.concurrency.tasks import Tasks
 from app.content.reference import ALL_FILES, FileSelection, parse_reference
 from app.errors import SourceError
 from app.peer_rpc.calls import PROGRESS, PULL
 from app.peer_rpc.documents import JobId, PullInstruction, PullProgress
 from app.peer_rpc.nodes import OtherNodes
+from app.puller import Puller, PullJob
 
 FIRST_MAX = 3
 """The maximum number of nodes that try, one after the other, to download the content from upstream.

@@ -15,7 +15,7 @@ import httpx
 from app.api_client.byte_counter import ByteCounter
 from app.api_client.node import NodeClient, NodeRefused, NodeUnreachable, fault_text
 from app.api_client.sinks import WriteFailed
-from app.backoff import backoff_seconds
+from app.concurrency.backoff import backoff_seconds
 from app.content.byte_range import ContentRange
 from app.content.digest import Digest
 from app.errors import ContentChanged, DigestMismatch, PeerdError, Unobtainable

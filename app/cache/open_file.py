@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import ClassVar, Self
 
-from app import linux
+from app.cache import linux
 from app.cache.memory_chunk import MemoryChunk
 from app.concurrency import buffers
 from app.content.source import SourceKind

@@ -24,7 +24,7 @@ from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from dataclasses import dataclass, field
 from weakref import WeakValueDictionary
 
-from app.backoff import backoff_seconds
+from app.concurrency.backoff import backoff_seconds
 from app.content.key import ContentKey
 from app.content.requester import Requester
 from app.content.source import Content, Demand

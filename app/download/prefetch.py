@@ -35,9 +35,9 @@ from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext, suppress
 from dataclasses import dataclass, field
 
-from app.backoff import backoff_seconds
 from app.cache.chunk_cache import ChunkCache
 from app.cache.entry import Entry
+from app.concurrency.backoff import backoff_seconds
 from app.concurrency.tasks import Tasks
 from app.content.location import Location, same_access
 from app.content.source import Content, Demand, SourceSelector

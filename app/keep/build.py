@@ -6,7 +6,6 @@ from functools import partial
 from starlette.routing import Route
 
 from app.access.build import AccessControl
-from app.admin.puller import Puller
 from app.concurrency.tasks import Tasks
 from app.keep.goal import Goal
 from app.keep.keep_list.kept_list import KeptList
@@ -23,6 +22,7 @@ from app.peer_rpc.advertisements import Advertisements
 from app.peer_rpc.calls import GOALS
 from app.peer_rpc.nodes import OtherNodes
 from app.prepare.build import Preparing
+from app.puller import Puller
 from app.resolver.build import Core
 from app.settings import Settings
 from app.upstream import UpstreamSource

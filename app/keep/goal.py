@@ -4,11 +4,11 @@ from dataclasses import dataclass, field
 from functools import cached_property
 
 from app.access.background.readiness import ClientGroup, Servable, Unservable
-from app.admin.puller import PullJob
 from app.content.reference import ALL_FILES, FileSelection, ImageReference, Reference
 from app.keep.formats import id_of_goal, subject_of
 from app.keep.rules import Resolved, UpstreamState
 from app.peer_rpc.documents import GoalState
+from app.puller import PullJob
 
 
 @dataclass(frozen=True)

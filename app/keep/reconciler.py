@@ -9,7 +9,7 @@ from dataclasses import replace
 
 from app.access.background.readiness import Servable
 from app.access.records.store import FactStore
-from app.backoff import backoff_seconds
+from app.concurrency.backoff import backoff_seconds
 from app.concurrency.tasks import Tasks
 from app.content.digest import Digest
 from app.content.manifest_document import Platform

@@ -13,7 +13,7 @@ import random
 from collections.abc import Awaitable, Callable, Coroutine
 from functools import partial
 
-from app.backoff import backoff_seconds
+from app.concurrency.backoff import backoff_seconds
 from app.concurrency.tasks import Tasks
 from app.keep.goal import Goal
 from app.keep.keeper_versions import KeeperVersions

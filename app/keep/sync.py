@@ -8,7 +8,6 @@ from dataclasses import replace
 from functools import partial
 
 from app.access.background.readiness import Servable, Unservable
-from app.admin.puller import PullJob, Via
 from app.errors import ContentError, NotCached, PeerdError, UpstreamUnavailable
 from app.keep.formats import KeptCopy
 from app.keep.goal import Goal, GoalProgress
@@ -26,6 +25,7 @@ from app.keep.rules import (
     next_step,
     refusal_after,
 )
+from app.puller import PullJob, Via
 
 PARALLEL_GOALS = 2
 """How many downloads of kept content may run at once.

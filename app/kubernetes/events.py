@@ -16,7 +16,7 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
-from app.backoff import backoff_seconds
+from app.concurrency.backoff import backoff_seconds
 from app.kubernetes.lifecycle import Occurrence, Reason
 
 SERVICE_ACCOUNT = Path("/var/run/secrets/kubernetes.io/serviceaccount")

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING
 
 from pydantic import TypeAdapter, ValidationError
 
-from app.backoff import backoff_seconds
+from app.concurrency.backoff import backoff_seconds
 from app.concurrency.tasks import Tasks
 from app.content.source import SourceKind
 from app.keep.keep_list.watch import ReadLabels

@@ -17,9 +17,9 @@ from prometheus_fastapi_instrumentator import Instrumentator
 from prometheus_fastapi_instrumentator.metrics import Info
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
+from app.concurrency.response_outcome import ResponseOutcome
 from app.content.url_names import hidden_path
 from app.observability.metrics import Metrics
-from app.response_outcome import ResponseOutcome
 
 NODE_HEADER = b"x-ms-peerd-node"
 CORRELATION_HEADER = b"x-ms-peerd-correlationid"

@@ -8,8 +8,8 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field
 from typing import Literal
 
+from app.concurrency.response_outcome import ResponseOutcome
 from app.content.source import SourceKind
-from app.response_outcome import ResponseOutcome
 
 ENDED_MAX = 50
 """Number of completed transfers to remember."""

@@ -7,7 +7,7 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 from itertools import count
 
-from app.backoff import backoff_seconds
+from app.concurrency.backoff import backoff_seconds
 from app.concurrency.tasks import Tasks
 from app.content.reference import ImageReference
 from app.errors import PeerdError

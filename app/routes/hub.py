@@ -11,13 +11,13 @@ from fastapi import HTTPException, Request
 from starlette.responses import JSONResponse, Response
 from starlette.types import Receive, Scope, Send
 
+from app.concurrency.response_outcome import ClientLeft
 from app.errors import BadRequest, PeerdError
 from app.hub.hub import Hub
 from app.hub.response import HubDenied, HubResponse, Streamed
 from app.hub.target import Target, parse_target
 from app.observability.request_log import shown_path
 from app.resolver.blobs import Found
-from app.response_outcome import ClientLeft
 from app.routes.error_responses import respond_with_error
 from app.routes.file_response import Conditions, respond_with_file
 from app.routes.node import node_of

@@ -27,7 +27,7 @@ from starlette.requests import ClientDisconnect
 from starlette.responses import PlainTextResponse
 from uvicorn.protocols.http.httptools_impl import HttpToolsProtocol
 
-from app.response_outcome import ClientLeft, ClientStalled
+from app.concurrency.response_outcome import ClientLeft, ClientStalled
 from app.server import limits
 from app.server.exchange import Exchange, Wire
 from app.server.listener import Listener

@@ -21,7 +21,7 @@ from urllib.parse import unquote
 import httptools
 
 from app.cache.open_file import Slice
-from app.response_outcome import ClientLeft, ClientStalled
+from app.concurrency.response_outcome import ClientLeft, ClientStalled
 from app.server import limits
 from app.server.certificates import Certificates
 from app.server.listener import Listener

@@ -40,7 +40,7 @@ from dataclasses import dataclass, field
 
 from cachetools import LRUCache
 
-from app.backoff import backoff_seconds
+from app.concurrency.backoff import backoff_seconds
 from app.content.byte_range import ByteRange
 from app.content.retry_after import retry_after_seconds
 from app.content.source import Candidate, Sink, SourceKind

@@ -11,10 +11,10 @@ import pytest
 from app.admin import preheat as preheats
 from app.admin.jobs import RUNNING_MAX, TooManyJobs
 from app.admin.preheat import NodePreheat, Preheat, Preheats, choose
-from app.admin.puller import Puller, PullJob
 from app.concurrency.tasks import Tasks
 from app.errors import BadRequest, SourceUnavailable
 from app.peer_rpc.documents import JobId, PullInstruction, PullProgress
+from app.puller import Puller, PullJob
 from tests.admin.other_nodes import FakeOtherNodes
 from tests.support.waiting import until
 

@@ -10,9 +10,8 @@ from unittest.mock import AsyncMock
 
 import pytest
 
+from app import puller as puller_module
 from app.access.checks.content_access import ContentAccess
-from app.admin import puller as puller_module
-from app.admin.puller import Puller, PullJob
 from app.cache.layout import Meta
 from app.content.byte_range import ByteRange
 from app.content.digest import Digest
@@ -22,6 +21,7 @@ from app.content.requester import Requester
 from app.content.source import Content, Sink, Stat
 from app.errors import UpstreamUnavailable
 from app.peer_rpc.documents import PullInstruction
+from app.puller import Puller, PullJob
 from app.resolver.blobs import Found, Readable
 from tests.content.core import CHUNK, Behaviour, FakeSource, RunningCore, good, pattern, read, running_core
 from tests.support.waiting import hold_until

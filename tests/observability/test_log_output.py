@@ -7,12 +7,12 @@ from collections.abc import Iterator
 
 import pytest
 
+from app.concurrency.response_outcome import ResponseOutcome
 from app.content.url_names import public_name
 from app.observability import logs
 from app.observability.logs import Repetitions, silence_http_libraries
 from app.observability.recent_errors import RecentErrors
 from app.observability.request_log import log_request, shown_path
-from app.response_outcome import ResponseOutcome
 
 
 @pytest.fixture(autouse=True)

@@ -11,9 +11,9 @@ from typing import Any
 import pytest
 
 from app.cache.open_file import OpenFile, Slice
+from app.concurrency.response_outcome import ClientLeft
 from app.content.byte_range import ByteRange
 from app.content.source import SourceKind
-from app.response_outcome import ClientLeft
 from app.server import copying, exchange, for_clients
 from app.server.messages import send_slice
 from tests.content.core import pattern

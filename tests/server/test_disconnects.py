@@ -11,7 +11,7 @@ import pytest
 import uvloop
 from starlette.requests import Request
 
-from app.response_outcome import ClientLeft, ClientStalled, ResponseOutcome
+from app.concurrency.response_outcome import ClientLeft, ClientStalled, ResponseOutcome
 from app.server.for_clients import LEFT_SECONDS, STALLED_SECONDS
 from tests.server.responding import REQUEST, Serve, app_sending, begin, on_all_listeners
 from tests.server.serving import send_file

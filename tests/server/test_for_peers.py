@@ -25,8 +25,8 @@ import pytest
 from app.cache.open_file import OpenFile, Slice
 from app.cli.authority import new_authority
 from app.concurrency.buffers import BUFFER_BYTES as PIECE_BYTES
+from app.concurrency.response_outcome import ClientLeft
 from app.content.source import SourceKind
-from app.response_outcome import ClientLeft
 from app.server import for_peers, limits
 from app.server.certificates import Certificates
 from app.server.for_peers import serve_peers

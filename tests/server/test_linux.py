@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from app import linux
+from app.cache import linux
 
 ROOT = Path(__file__).parents[2]
 
@@ -23,7 +23,9 @@ _NEWER_NAMES = re.compile(
 def test_newer_names_are_not_used() -> None:
     sources = [*ROOT.glob("app/**/*.py"), *ROOT.glob("peerd_gossip/**/*.py")]
     users = [path for path in sources if _NEWER_NAMES.search(path.read_text(encoding="utf-8"))]
-    assert users == [], "app/linux.py calls the C library instead, so that the tests run the same code as the image"
+    assert users == [], (
+        "app/cache/linux.py calls the C library instead, so that the tests run the same code as the image"
+    )
 
 
 def test_file_in_memory_uses_no_disk_and_is_not_inherited() -> None:

@@ -9,7 +9,7 @@ import weakref
 
 import pytest
 
-from app import linux
+from app.cache import linux
 from app.server.messages import REASON, BodyBrokenOff
 from tests.server.responding import CLOSE, REQUEST, Serve, app_sending, begin, on_all_listeners, respond
 from tests.server.serving import send_file

@@ -11,12 +11,12 @@ from pathlib import Path
 
 import pytest
 
+from app.assembly import opened_upstream
 from app.concurrency import reloading
 from app.containerd.mirrors.servers import registry_tls
 from app.content.location import FileAtUrl
 from app.content.requester import Requester
 from app.errors import UpstreamUnavailable, UpstreamUntrusted
-from app.from_settings import opened_upstream
 from app.settings import load_settings
 from app.settings.registry_hosts import RegistryTls
 from app.upstream.config import UpstreamConfig

@@ -23,9 +23,9 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Self
 
-from app.backoff import backoff_seconds
 from app.cache.hashing import ChunkHash
 from app.cache.open_file import OpenFile
+from app.concurrency.backoff import backoff_seconds
 from app.containerd.config import ContainerdVersion, find_content_dir
 from app.containerd.store.api import BlobAbsent, ContainerdApi, ContainerdUnavailable
 from app.containerd.store.ingests import open_ingest

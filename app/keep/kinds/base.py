@@ -9,7 +9,6 @@ from app.access.background.node_login import NodeLogin
 from app.access.background.readiness import CheckedCopy, ClientGroup, ClientRole, DryRunClient, ReadinessCheck
 from app.access.checks.content_access import ContentAccess
 from app.access.rules.decision import Identity
-from app.admin.puller import Puller, PullJob, Via
 from app.content.location import Requested
 from app.content.names import Name, Resolution
 from app.content.reference import Reference, full_text
@@ -27,6 +26,7 @@ from app.keep.goal import Goal, GoalProgress
 from app.keep.keeper_versions import CHECK_SECONDS, KeeperVersions
 from app.keep.rules import Followed, Resolved, SeenVersion, UpstreamState
 from app.peer_rpc.documents import PullInstruction
+from app.puller import Puller, PullJob, Via
 from app.upstream import UpstreamSource
 from app.upstream.auth.credentials import CredentialFile
 

@@ -6,7 +6,6 @@ from typing import Any
 from app.access.background.readiness import CheckedCopy, ClientGroup, ClientRole, DryRunClient
 from app.access.request import AccessRequest
 from app.access.rules.decision import ANONYMOUS, Identity
-from app.admin.puller import PullJob, Via, content_id
 from app.content.digest import Digest
 from app.content.location import FileAtUrl
 from app.content.login_pages import is_page_for
@@ -19,6 +18,7 @@ from app.keep.formats import KeptCopy
 from app.keep.goal import Goal, GoalProgress
 from app.keep.kinds.base import KeepContext, KeptContent, check_kept
 from app.keep.rules import LookupFailed, Resolved, SeenVersion, UpstreamState
+from app.puller import PullJob, Via, content_id
 
 
 class KeptFile(KeptContent):

@@ -12,7 +12,6 @@ from app.access.checks.tags import Staleness
 from app.access.repositories import scope_of
 from app.access.rules.decision import Identity, is_refusal, is_unanswered, outcome_of
 from app.access.rules.facts import Outcome
-from app.admin.puller import PullJob, Via
 from app.content.digest import Digest
 from app.content.image_walk import ImageWalk
 from app.content.manifest_document import Platform
@@ -32,6 +31,7 @@ from app.keep.rules import (
     UpstreamState,
     version_to_keep,
 )
+from app.puller import PullJob, Via
 
 PARTS_INTERVALS = 10
 """Every PARTS_INTERVALS-th check of a kept image also asks upstream whether it still has each manifest and blob.

@@ -6,7 +6,6 @@ from contextlib import suppress
 
 from app.access.background.readiness import ACCEPTED_BEFORE, CheckedCopy, ClientGroup, ClientRole, DryRunClient
 from app.access.rules.decision import Identity, is_unanswered
-from app.admin.puller import PullJob, Via, content_id
 from app.content.reference import ModelReference
 from app.errors import ContentUnknown, PeerdError, UpstreamDenied
 from app.hub.formats import LISTING_TYPE, repository_scope
@@ -17,6 +16,7 @@ from app.keep.formats import KeptCopy
 from app.keep.goal import Goal, GoalProgress
 from app.keep.kinds.base import KeepContext, KeptContent, check_kept
 from app.keep.rules import LookupFailed, Outage, Resolved, SeenVersion, UpstreamState
+from app.puller import PullJob, Via, content_id
 
 COMMIT_SECONDS = 30.0
 """How long a check waits for the hub to resolve a revision to a commit. After that, the hub counts as down.

@@ -24,13 +24,13 @@ from starlette.responses import Response
 
 from app.cache.entry import Entry
 from app.cache.open_file import OpenFile
+from app.concurrency.response_outcome import ResponseOutcome
 from app.content.file_headers import is_for_upstream
 from app.download.reader import Reader
 from app.errors import ContentChanged, PeerdError
 from app.observability.metrics import Metrics
 from app.observability.request_log import CORRELATION_ID
 from app.observability.transfers import Kind, Transfers
-from app.response_outcome import ResponseOutcome
 from app.routes.responses.clients import Headers
 from app.routes.responses.http_range import parse_range
 from app.routes.responses.resumes import Address

@@ -17,6 +17,7 @@ from starlette.responses import Response
 
 from app.access.checks.content_access import ContentAccess
 from app.cache.open_file import Slice
+from app.concurrency.response_outcome import ClientLeft
 from app.content.byte_range import ByteRange, ContentRange
 from app.content.source import SourceKind
 from app.download.reader import Reading
@@ -26,7 +27,6 @@ from app.errors import PeerdError, Unobtainable, UpstreamDenied, UpstreamRejecte
 from app.observability.request_log import CORRELATION_ID
 from app.observability.transfers import Transfer, Transfers
 from app.resolver.blobs import BlobFinder, Found, Readable
-from app.response_outcome import ClientLeft
 from app.routes.responses.clients import Headers, falls_back, is_overlaybd
 from app.routes.responses.http_range import ByteRanges, RequestedRange, resolve
 from app.routes.responses.mirror_timeout import HEADERS_SECONDS, MirrorTimeout

@@ -33,7 +33,7 @@ node may just be overloaded, and there are other chunks to prefetch.
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 
-from app.backoff import backoff_seconds
+from app.concurrency.backoff import backoff_seconds
 from app.swarm.policy.cluster_view import ClusterView
 from app.swarm.policy.deadline import Deadline
 from app.swarm.policy.lease_path import LeasePath, NextHop

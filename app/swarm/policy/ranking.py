@@ -13,7 +13,7 @@ from typing import Literal, NamedTuple
 
 from cachetools import FIFOCache, TLRUCache, TTLCache
 
-from app.backoff import backoff_seconds
+from app.concurrency.backoff import backoff_seconds
 from app.swarm.policy.deadline import RESPONSE_SECONDS, RESPONSE_SECONDS_MIN
 from peerd_gossip import Member
 

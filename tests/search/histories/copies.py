@@ -16,7 +16,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any, NoReturn
 
-from app.linux import memfd_create
+from app.cache.linux import memfd_create
 
 
 def temporary_folder() -> tempfile.TemporaryDirectory[str]:

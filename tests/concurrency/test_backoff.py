@@ -1,6 +1,6 @@
 """The pause after failures."""
 
-from app.backoff import backoff_seconds
+from app.concurrency.backoff import backoff_seconds
 
 
 def test_pause_doubles_up_to_the_longest() -> None:
