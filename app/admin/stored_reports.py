@@ -1,6 +1,6 @@
 """Keeps a node's totals and recent pulls in its cache folder, so that a restart does not erase them.
 
-Both are in memory, and are saved in the background whenever they have changed. A kill loses the last `SAVE_SECONDS`.
+Both are in memory, and are saved in the background whenever they have changed. A kill loses the last few seconds.
 The totals have a small file of their own, because they change with every request.
 """
 
@@ -10,13 +10,14 @@ import logging
 import time
 import zlib
 from collections.abc import AsyncIterator, Callable
-from contextlib import asynccontextmanager, suppress
+from contextlib import asynccontextmanager
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
 from app.admin.formats import NO_CHANGES, PullChanges, SavedPulls
 from app.cache.layout import Layout, read_whole, write_whole
+from app.concurrency.saving import saved_regularly
 from app.content.json_text import json_fields, parsed, validated
 from app.observability.formats import Totals
 from app.observability.upstream_copies import UpstreamDownloads
@@ -24,8 +25,6 @@ from app.peer_rpc.documents import Load
 from app.pull_tracker.watch import Pulls
 
 log = logging.getLogger(__name__)
-
-SAVE_SECONDS = 5.0
 
 LOG_BYTES_MAX = 256 << 10
 """When `pulls.log` has this size, after some hundred pulls, it is merged into `pulls.json`."""
@@ -172,28 +171,10 @@ class StoredReports:
             self._pulls.restore(saved.pulls)
             self._pulls.served_bytes.restore(saved.prepared_at)
             self._downloads.restore(saved.downloads)
-        is_ending = asyncio.Event()
-        # This task is never cancelled. Its thread would continue, and could replace a file after another process has
-        # taken over the cache.
-        saving = asyncio.create_task(self._save_until(is_ending), name="save totals and pulls")
-        try:
+        async with saved_regularly("the totals and pulls", self._save):
             yield
-        finally:
-            is_ending.set()
-            await saving
 
-    async def _save_until(self, is_ending: asyncio.Event) -> None:
-        is_last = False
-        while not is_last:
-            with suppress(TimeoutError):
-                await asyncio.wait_for(is_ending.wait(), SAVE_SECONDS)
-            is_last = is_ending.is_set()
-            try:
-                await self._save(is_last=is_last)
-            except Exception:
-                log.exception("saving the totals and pulls failed because of a defect")
-
-    async def _save(self, *, is_last: bool) -> None:
+    async def _save(self, is_last: bool) -> None:
         # Both are taken at one moment, so that a prepared layer is either counted or still waits for its pull.
         totals = self.totals()
         ended = self._pulls.ended()

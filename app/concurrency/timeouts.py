@@ -1,4 +1,4 @@
-"""A timeout that does not blame the other side for this process's own lack of CPU time."""
+"""A sleep that an event can end, and a timeout that does not blame others for this process's lack of CPU time."""
 
 import asyncio
 from collections.abc import AsyncIterator
@@ -6,6 +6,16 @@ from contextlib import asynccontextmanager
 
 STEPS = 10
 """The event loop runs at least this many iterations before a timeout expires. Opening a connection needs about five."""
+
+
+async def sleep_until_set(event: asyncio.Event, seconds: float | None) -> bool:
+    """Wait until `event` is set, but for `seconds` at most. Return False if the time has run out. None is no limit."""
+    try:
+        async with asyncio.timeout(seconds):
+            await event.wait()
+    except TimeoutError:
+        return False
+    return True
 
 
 @asynccontextmanager

@@ -7,10 +7,10 @@ The checks are those of `peerd doctor`. When the most urgent fault changes or en
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable
-from contextlib import suppress
 from functools import partial
 from typing import Protocol
 
+from app.concurrency.timeouts import sleep_until_set
 from app.containerd.config import ContainerdVersion
 from app.doctor import bypass_causes
 from app.doctor.bypasses import Bypasses
@@ -105,9 +105,7 @@ class MirroringWatch:
             self._check_faults(facts)
             if registries:
                 await self._explain(facts, registries)
-            with suppress(TimeoutError):
-                async with asyncio.timeout(CHECK_SECONDS):
-                    await self._is_due.wait()
+            await sleep_until_set(self._is_due, CHECK_SECONDS)
 
     def _check_logins(self, facts: MirroringFacts) -> None:
         logged = self.logins

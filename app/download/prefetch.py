@@ -32,13 +32,14 @@ import logging
 import time
 import weakref
 from collections.abc import Callable
-from contextlib import AbstractContextManager, nullcontext, suppress
+from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass, field
 
 from app.cache.chunk_cache import ChunkCache
 from app.cache.entry import Entry
 from app.concurrency.backoff import backoff_seconds
 from app.concurrency.tasks import Tasks
+from app.concurrency.timeouts import sleep_until_set
 from app.content.location import Location, same_access
 from app.content.source import Content, Demand, SourceSelector
 from app.download import range_sizes
@@ -281,9 +282,7 @@ class Prefetcher:
                 if self._may_fetch(entry):
                     return True
                 plan.progressed.clear()
-                with suppress(TimeoutError):
-                    async with asyncio.timeout(CHECK_SECONDS):
-                        await plan.progressed.wait()
+                await sleep_until_set(plan.progressed, CHECK_SECONDS)
         return False
 
     async def _work(self, content: Content, entry: Entry, host: Host, worker: int) -> None:

@@ -4,13 +4,13 @@ import asyncio
 import logging
 import random
 from collections.abc import Awaitable, Callable, Iterable
-from contextlib import suppress
 from dataclasses import replace
 
 from app.access.background.readiness import Servable
 from app.access.records.store import FactStore
 from app.concurrency.backoff import backoff_seconds
 from app.concurrency.tasks import Tasks
+from app.concurrency.timeouts import sleep_until_set
 from app.content.digest import Digest
 from app.content.manifest_document import Platform
 from app.content.names import Name
@@ -122,9 +122,7 @@ class Reconciler:
         if not self._kept.entries and self._kept.is_complete and self._inputs() == seen:
             await self._kept.has_entries.wait()
             return
-        with suppress(TimeoutError):
-            async with asyncio.timeout(POLL_SECONDS):
-                await self._woken.wait()
+        await sleep_until_set(self._woken, POLL_SECONDS)
 
     async def _reconcile(self, attempts: dict[str, asyncio.Task[None]]) -> None:
         """Sync `_progress` with the current goals, and cancel the attempts for goals that were removed or changed.

@@ -17,6 +17,7 @@ from pydantic import TypeAdapter, ValidationError
 
 from app.concurrency.backoff import backoff_seconds
 from app.concurrency.tasks import Tasks
+from app.concurrency.timeouts import sleep_until_set
 from app.content.source import SourceKind
 from app.keep.keep_list.watch import ReadLabels
 from app.kubernetes.events import EventQueue, PodEvent, Unavailable, pod_of
@@ -138,9 +139,7 @@ class Reports:
             if queue.pending and queue.due_at <= time.monotonic():
                 await self._write_event(write, queue.pending[0])
                 continue
-            with suppress(TimeoutError):
-                async with asyncio.timeout(queue.due_at - time.monotonic() if queue.pending else None):
-                    await self._queue_changed.wait()
+            await sleep_until_set(self._queue_changed, queue.due_at - time.monotonic() if queue.pending else None)
 
     async def _write_event(self, write: Callable[[PodEvent], None], event: PodEvent) -> None:
         """Try once to write an event.

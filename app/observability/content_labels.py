@@ -10,13 +10,14 @@ again.
 import asyncio
 import logging
 from collections.abc import AsyncIterator, Callable, Container, Iterator
-from contextlib import asynccontextmanager, suppress
+from contextlib import asynccontextmanager
 from dataclasses import replace
 from itertools import count
 
 from cachetools import FIFOCache
 
 from app.cache.layout import Layout, read_whole, write_whole
+from app.concurrency.saving import saved_regularly
 from app.observability.formats import Label, SavedLabels
 
 log = logging.getLogger(__name__)
@@ -30,7 +31,6 @@ The least recently requested labels are dropped first. A model has one label for
 NAME_LENGTH_MAX = 512
 """The maximum length of a label's name, in characters. Longer names are truncated."""
 
-SAVE_SECONDS = 5.0
 SAVES_PER_SWEEP = 12
 """The number of save intervals between two sweeps, which drop the labels of deleted content. That is one minute.
 
@@ -103,31 +103,19 @@ class Labels:
         `held` returns the IDs of the content that this node has.
         """
         await self._load()
-        is_ending = asyncio.Event()
+        turns = count(1)
 
-        async def maintain() -> None:
-            for turn in count(1):
-                with suppress(TimeoutError):
-                    await asyncio.wait_for(is_ending.wait(), SAVE_SECONDS)
-                is_last = is_ending.is_set()
-                try:
-                    if turn % SAVES_PER_SWEEP == 0:
-                        self.sweep(held())
-                    await self._save()
-                except Exception:
-                    self._is_saved = False
-                    log.exception("saving the names of cached content failed because of a defect")
-                if is_last:
-                    return
+        async def sweep_and_save(_is_last: bool) -> None:
+            try:
+                if next(turns) % SAVES_PER_SWEEP == 0:
+                    self.sweep(held())
+                await self._save()
+            except Exception:
+                self._is_saved = False
+                raise
 
-        # This task is never cancelled. Its thread would continue, and could replace the file after another process has
-        # taken over the cache.
-        maintaining = asyncio.create_task(maintain(), name="save labels")
-        try:
+        async with saved_regularly("the names of cached content", sweep_and_save):
             yield
-        finally:
-            is_ending.set()
-            await maintaining
 
     async def _load(self) -> None:
         unsaved, self._unsaved = self._unsaved, None

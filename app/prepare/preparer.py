@@ -3,12 +3,12 @@
 import asyncio
 import logging
 import random
-from contextlib import suppress
 from dataclasses import dataclass, replace
 from itertools import count
 
 from app.concurrency.backoff import backoff_seconds
 from app.concurrency.tasks import Tasks
+from app.concurrency.timeouts import sleep_until_set
 from app.content.reference import ImageReference
 from app.errors import PeerdError
 from app.peer_rpc.advertisements import Advertisements
@@ -102,9 +102,7 @@ class Preparer:
                         self._prepared[image] = Prepared(image)
                         running[image] = tasks.create_task(self._stay_prepared(image), name="prepare an image")
                 self._advertisements.publish("prepared", [HAS_GOALS] if wanted else [])
-                with suppress(TimeoutError):
-                    async with asyncio.timeout(POLL_SECONDS):
-                        await self._woken.wait()
+                await sleep_until_set(self._woken, POLL_SECONDS)
 
     async def _give_up(self, image: ImageReference, task: asyncio.Task[None] | None) -> None:
         if task is not None:

@@ -28,6 +28,7 @@ from starlette.responses import PlainTextResponse
 from uvicorn.protocols.http.httptools_impl import HttpToolsProtocol
 
 from app.concurrency.response_outcome import ClientLeft, ClientStalled
+from app.concurrency.timeouts import sleep_until_set
 from app.server import limits
 from app.server.exchange import Exchange, Wire
 from app.server.listener import Listener
@@ -112,9 +113,7 @@ class _UvicornServer(uvicorn.Server):
     async def main_loop(self) -> None:
         """Update the `Date` header every second until `stop`. uvicorn's own loop wakes ten times as often."""
         while not await self.on_tick(0):
-            with suppress(TimeoutError):
-                async with asyncio.timeout(1.0):
-                    await self._stopped.wait()
+            await sleep_until_set(self._stopped, 1.0)
 
     def capture_signals(self) -> AbstractContextManager[None]:  # type: ignore[override]
         """Install no signal handlers, because the node has work to do on a signal before its listeners close."""

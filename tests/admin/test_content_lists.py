@@ -11,10 +11,11 @@ from app.admin.content_lists import CLUSTER_ITEMS_MAX, CLUSTER_SECONDS, NODE_ITE
 from app.api.models import Item
 from app.cache.layout import Layout, read_whole, write_whole
 from app.cli.texts import name_text
+from app.concurrency.saving import SAVE_SECONDS
 from app.containerd.store.inventory import SharedBlob
 from app.content.digest import Digest
 from app.errors import SourceUnavailable
-from app.observability.content_labels import NAME_LENGTH_MAX, SAVE_SECONDS, SAVES_PER_SWEEP, Labels
+from app.observability.content_labels import NAME_LENGTH_MAX, SAVES_PER_SWEEP, Labels
 from app.observability.formats import Label
 from app.peer_rpc import calls
 from app.peer_rpc.documents import Document, NodeItems

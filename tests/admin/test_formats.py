@@ -11,8 +11,9 @@ from unittest.mock import MagicMock
 
 import pytest
 
-from app.admin.stored_reports import LOG_BYTES_MAX, SAVE_SECONDS, StoredReports
+from app.admin.stored_reports import LOG_BYTES_MAX, StoredReports
 from app.cache.layout import Layout, read_whole, write_whole
+from app.concurrency.saving import SAVE_SECONDS
 from app.content.byte_range import ByteRange
 from app.content.digest import Digest
 from app.content.key import ContentKey

@@ -1,13 +1,21 @@
-"""Tests of `stepped_timeout`."""
+"""Tests of `sleep_until_set` and `stepped_timeout`."""
 
 import asyncio
 import time
 
 import pytest
 
-from app.concurrency.timeouts import STEPS, stepped_timeout
+from app.concurrency.timeouts import STEPS, sleep_until_set, stepped_timeout
 
 SECONDS = 1.0
+
+
+async def test_sleep_says_whether_the_event_has_ended_it() -> None:
+    event = asyncio.Event()
+    assert not await sleep_until_set(event, SECONDS)
+    asyncio.get_running_loop().call_later(SECONDS, event.set)
+    assert await sleep_until_set(event, None)
+    assert await sleep_until_set(event, 0)
 
 
 async def starve(iterations: int) -> None:

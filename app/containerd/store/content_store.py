@@ -26,6 +26,7 @@ from typing import Self
 from app.cache.hashing import ChunkHash
 from app.cache.open_file import OpenFile
 from app.concurrency.backoff import backoff_seconds
+from app.concurrency.timeouts import sleep_until_set
 from app.containerd.config import ContainerdVersion, find_content_dir
 from app.containerd.store.api import BlobAbsent, ContainerdApi, ContainerdUnavailable
 from app.containerd.store.ingests import open_ingest
@@ -582,10 +583,7 @@ class Coalescer:
         return True
 
     async def _take_event(self, seconds: float) -> bool:
-        try:
-            async with asyncio.timeout(seconds):
-                await self._notified.wait()
-        except TimeoutError:
+        if not await sleep_until_set(self._notified, seconds):
             return False
         self._notified.clear()
         return True

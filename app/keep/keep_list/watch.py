@@ -3,9 +3,9 @@
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Mapping
-from contextlib import suppress
 from pathlib import Path
 
+from app.concurrency.timeouts import sleep_until_set
 from app.keep.goal import Goal
 from app.keep.keep_list.entries import parse_list
 from app.keep.keep_list.kept_list import KeptList
@@ -80,8 +80,7 @@ async def follow_labels(kept: KeptList, read: ReadLabels, given: Mapping[str, st
     kept.changed.set()  # If this task is restarted after an error, the list has already been read.
     pauses: list[float] = []
     while True:
-        with suppress(TimeoutError):
-            await asyncio.wait_for(kept.changed.wait(), pauses.pop(0) if pauses else None)
+        if await sleep_until_set(kept.changed, pauses.pop(0) if pauses else None):
             kept.changed.clear()
             pauses = list(LABEL_PAUSES_SECONDS)
         if not any(entry.selector for entry in kept.entries or ()):
