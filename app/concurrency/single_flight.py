@@ -1,7 +1,7 @@
 """Combines concurrent requests for the same thing into one.
 
-The first caller sends the request, and the others get the same result or error. If the first caller is cancelled, the
-next one sends the request again.
+All callers get the same result or error. With `ask`, the first caller sends the request, and if that caller is
+cancelled, the next one sends the request again. With `start`, a task sends the request, and outlives its callers.
 """
 
 import asyncio
@@ -13,10 +13,24 @@ class _CallerCancelled(Exception):
 
 
 class SingleFlight[Key: Hashable, Answer]:
-    """Lets concurrent callers with the same key share one request."""
+    """Lets concurrent callers with the same key share one request. `ask` and `start` do not share with each other."""
 
     def __init__(self) -> None:
         self._in_flight: dict[Key, asyncio.Future[Answer]] = {}
+        self._started: dict[Key, asyncio.Task[Answer]] = {}
+
+    def start(self, key: Key, create_task: Callable[[], asyncio.Task[Answer]]) -> asyncio.Task[Answer]:
+        """Return the running task for this key, or else a new one from `create_task`.
+
+        Wait for the task with `asyncio.wait` or `asyncio.shield`, so that a cancelled caller does not cancel it for the
+        others. Nobody has to wait for it.
+        """
+        task = self._started.get(key)
+        if task is None:
+            task = self._started[key] = create_task()
+            task.add_done_callback(mark_retrieved)
+            task.add_done_callback(lambda _: self._started.pop(key))
+        return task
 
     async def ask(self, key: Key, call: Callable[[], Awaitable[Answer]]) -> Answer:
         """Run `call` once for all concurrent callers with this key, and return its result."""

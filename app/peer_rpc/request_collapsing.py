@@ -31,7 +31,7 @@ from app.access.checks.content_access import ContentAccess
 from app.access.records.store import now_ms
 from app.access.repositories import scope_of
 from app.access.rules.facts import Fact
-from app.concurrency.single_flight import SingleFlight, mark_retrieved
+from app.concurrency.single_flight import SingleFlight
 from app.content.location import BlobInRegistry, ManifestInRegistry
 from app.content.source import NoCollapser
 from app.errors import (
@@ -245,7 +245,7 @@ class CollapsingRoutes:
 def _answering(
     answer: Callable[[PartQuestion], Coroutine[Any, Any, bytes]], unreachable: LRUCache[str, None]
 ) -> Handler:
-    in_flight: dict[bytes, asyncio.Task[bytes]] = {}
+    in_flight: SingleFlight[bytes, bytes] = SingleFlight()
 
     async def watched(question: PartQuestion) -> bytes:
         follow(progress := LookupProgress(time.monotonic))
@@ -260,11 +260,7 @@ def _answering(
 
     async def handler(_request: Request, text: bytes) -> Response:
         question = PartQuestion.model_validate_json(text)
-        work = in_flight.get(text)
-        if work is None:
-            work = in_flight[text] = asyncio.get_running_loop().create_task(watched(question), name="answer a node")
-            work.add_done_callback(mark_retrieved)
-            work.add_done_callback(lambda _: in_flight.pop(text))
+        work = in_flight.start(text, lambda: asyncio.create_task(watched(question), name="answer a node"))
         await asyncio.wait({work}, timeout=DECLINE_SECONDS if question.registry in unreachable else ASK_AGAIN_SECONDS)
         if not work.done() and question.registry in unreachable:
             return Response(f"this node cannot reach {question.registry}", 404)

@@ -43,6 +43,22 @@ async def test_concurrent_calls_get_same_error() -> None:
         await downloader.ask("k", ask)
 
 
+async def test_started_work_is_shared_until_it_ends() -> None:
+    downloader: SingleFlight[str, bool] = SingleFlight()
+    may_end = asyncio.Event()
+
+    def start(key: str) -> asyncio.Task[bool]:
+        return downloader.start(key, lambda: asyncio.create_task(may_end.wait()))
+
+    first, other = start("k"), start("other")
+    await asyncio.wait([first], timeout=0)
+    assert start("k") is first is not other
+    may_end.set()
+    await asyncio.wait([first, other])
+    assert (later := start("k")) is not first
+    assert await later
+
+
 async def test_error_leaves_no_reference_to_the_frames_of_its_callers() -> None:
     """They may hold files of the cache open."""
     downloader: SingleFlight[str, str] = SingleFlight()
