@@ -1,4 +1,4 @@
-"""Brings a cache folder of any earlier release to today's format. No other code knows an earlier form.
+"""Brings a cache folder of any earlier release to today's format.
 
 Theory of operation
 ===================
@@ -15,7 +15,8 @@ A node calls `migrate` before it reads anything else. The migration follows five
 1. A cache of a newer format is refused, and nothing in it changes.
 2. Chunks are neither moved nor rewritten. So the time does not depend on the cached bytes.
 3. Each step recognizes its own input, replaces one document at a time, and leaves all other documents alone. So all
-   steps can be repeated: after a crash, and after a rollback, when the folder has documents of both formats.
+   steps can be repeated: after a crash, and on a folder with documents of both formats, as 0.8.0 leaves one that 0.9.0
+   had migrated.
 4. A disk that refuses writes stops no node. The node gets the migrated documents in memory, and the next start tries
    again.
 5. No step widens access on a guess. What is unknown stays closed until upstream has been asked.
@@ -23,21 +24,25 @@ A node calls `migrate` before it reads anything else. The migration follows five
 A step works on plain JSON, and has its own copy of each hash that it needs. So it still produces the form that the next
 step expects, however the rest of peerd changes.
 
-Rolling back to 0.8.0
----------------------
+What only a request can migrate
+-------------------------------
 
-0.8.0 reads format 3, and loses only who may read what. That limits what the format may change:
+A cache has only the hashes of URLs and repositories. So the start cannot convert two things, and the code that serves
+requests calls this package for them:
 
-- 0.8.0 deletes an entry whose `meta.json` has an unknown field, and ignores a resolution that has one.
-- It takes a `kept.json` that it cannot parse for empty, and then evicts the kept copies.
-- It takes a folder without `v2/consent` and `v2/labels.json` for a cache of 0.1, and opens all its files (`age_marks`).
+- 0.4.0 and earlier releases stored some files and commits under other keys. `former_keys` computes those keys from a
+  request's URL, for `app.resolver`, `app.access` and `app.hub`.
+- 0.8.0 stored some facts about access without a scope. `app.access` holds them under `UNKNOWN_SCOPE`, and
+  `unscoped_facts` finds those that belong to a request's scope.
+
+No other code knows an earlier form.
 
 The modules
 -----------
 
     the run       `start` checks the number and runs the steps; `documents` reads and replaces files for them
-    the steps     `first_format`, `file_headers`, `kept_copies`, `access_facts`, `age_marks` and `url_labels`
-    at requests   `former_keys` finds what cannot be renamed at the start, and `unscoped_facts` the scopes of some facts
+    the steps     `first_format`, `file_headers`, `kept_copies`, `access_facts` and `url_labels`
+    at requests   `former_keys` and `unscoped_facts`
 """
 
 from app.migrations.start import FORMAT, migrate, refuse_newer_format

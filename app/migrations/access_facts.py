@@ -5,8 +5,8 @@
     v2/access/<line>            an empty file for each line of a kept scope's access list
     v2/kept.json                the `records` of each kept copy
 
-The old stores are deleted. So after a rollback, 0.8.0 has no grant that this version may have ended. If the disk is too
-full for the facts, the folders get names that 0.8.0 does not know, and the next start reads them there.
+The old stores are deleted once the facts are on the disk. On a full disk, 0.9.0 has appended `-unmigrated-<random>` to
+the names of the folders instead, so those are read too.
 
 The records have no dates, and some of their confirmations may be forged. Their facts are therefore undated: they count
 only in an outage, any denial overrides them, and the registry is asked at the next request.
@@ -16,7 +16,6 @@ Facts whose scope cannot be found are left to `unscoped_facts`.
 
 import hashlib
 import json
-import os
 import re
 import zlib
 from collections import defaultdict
@@ -40,7 +39,11 @@ _DIGEST = re.compile(rb'"digest"\s*:\s*"(sha(?:256|512):[0-9a-f]{64,128})"')
 _UNKNOWN = UNKNOWN_SCOPE.identity
 
 _AGE_MARK = "cached before 0.2.0"
-"""A mark that was set by a guess (`age_marks`). It is not migrated, and neither is the "open in" that rests on it."""
+"""The releases up to 0.8.0 set this mark on every file of a cache that had neither `v2/consent` nor `v2/labels.json`.
+
+A cache of 0.1 looks like that, but so does one whose records an operator has deleted. So the mark is not migrated, and
+neither is the "open in" that rests on it. Such a file is served in an outage once upstream has authorized a request.
+"""
 
 _OUTCOMES = {"accepted": "member", "one-pull": "member", "holder": "vouched", "cleared": "allowed", "refused": "denied"}
 _SHOWN_TO = {"confirmed in ": "credential", "node-": "credential", "copied in ": "sent", "open in ": "import"}
@@ -58,13 +61,11 @@ def convert(layout: Layout, documents: Documents, read_goals: ReadGoals) -> None
     with documents.attempt():
         old = _OldStores(layout, documents, of_copies, _images(layout, documents, copies, read_goals))
         documents.create_lines(layout.facts, old.lines())
-        if of_copies and not documents.shorten(layout.kept, copies):
-            return
-        for folder in folders:
-            if layout.facts not in documents.unsaved:
+        if of_copies:
+            documents.replace(layout.kept, copies)
+        if documents.unsaved.keys().isdisjoint({layout.facts, layout.kept}):
+            for folder in folders:
                 layout.discard(folder)
-            elif folder.name in _STORES:
-                folder.rename(f"{folder}-unmigrated-{os.urandom(4).hex()}")
 
 
 def _images(layout: Layout, documents: Documents, copies: Document, read_goals: ReadGoals) -> set[tuple[str, str]]:

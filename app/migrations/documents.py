@@ -65,20 +65,6 @@ class Documents:
                     return
             self.replace(path, document)
 
-    def shorten(self, path: Path, document: Document) -> bool:
-        """Like `replace`, but overwrite the file if the disk has no room for another. Return whether either has worked.
-
-        That write needs no new block, but a power loss can tear it. So this is only for text that must not stay.
-        """
-        self.replace(path, document)
-        with self.attempt():
-            if (text := self.unsaved.get(path)) and (spare := path.stat().st_size - len(sealed(text))) >= 0:
-                with path.open("r+b", buffering=0) as file:
-                    file.write(sealed(text + " " * spare).encode())
-                    os.fsync(file.fileno())
-                del self.unsaved[path]
-        return path not in self.unsaved
-
     def create_lines(self, folder: Path, lines: Iterable[str]) -> None:
         """Create a file in `folder` that is named for its lines. If that fails, `unsaved` has them under `folder`."""
         data = self.unsaved[folder] = "".join(f"{line}\n" for line in sorted(lines))

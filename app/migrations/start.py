@@ -5,7 +5,7 @@ from pathlib import Path
 
 from app.cache.layout import Layout
 from app.cache.ownership import CacheRefused, owned
-from app.migrations import access_facts, age_marks, file_headers, first_format, kept_copies, url_labels
+from app.migrations import access_facts, file_headers, first_format, kept_copies, url_labels
 from app.migrations.documents import Documents
 from app.migrations.kept_copies import ReadGoals
 from app.paths import exists
@@ -43,7 +43,6 @@ def migrate(layout: Layout, read_goals: ReadGoals) -> dict[Path, str]:
     with owned(layout):
         # The number comes first, so that no earlier version starts on a half-migrated folder.
         documents.create_empty(layout.root / f"{_PREFIX}{FORMAT}")
-        age_marks.prevent(layout, documents)
         finished = _mark_of_finished_run(layout)
         if not exists(finished):
             first_format.delete(layout)
@@ -62,7 +61,7 @@ def migrate(layout: Layout, read_goals: ReadGoals) -> dict[Path, str]:
 def _mark_of_finished_run(layout: Layout) -> Path:
     """Return the path of the empty file which says that all steps have finished, and need not run again.
 
-    The number cannot say that, because 0.8.0 leaves it in place while it writes its own format after a rollback. But at
-    each start, 0.8.0 deletes the files `v2/.*.json.*` as leftovers of interrupted writes. This file is one of them.
+    The number cannot say that, because it is written first. The name also reveals a folder that 0.8.0 has used since
+    0.9.0 migrated it: 0.8.0 leaves the number in place, but deletes the files `v2/.*.json.*` at each start.
     """
     return layout.root / f"v2/.migrated.json.{FORMAT}"

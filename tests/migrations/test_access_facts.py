@@ -261,8 +261,9 @@ class TestAccessLists:
         assert "abcd" in {one.user for one in node.local.store.of(APP).verdicts(ALICE.presented)}
 
 
+@pytest.mark.parametrize("suffix", ["", "-unmigrated-0a1b2c3d"], ids=["in place", "renamed by 0.9.0"])
 def test_old_stores_are_deleted_only_once_the_facts_are_on_disk(
-    layout: Layout, monkeypatch: pytest.MonkeyPatch
+    layout: Layout, suffix: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     write_private_image(layout)
     write_denial(layout, BOB.presented)
@@ -273,7 +274,8 @@ def test_old_stores_are_deleted_only_once_the_facts_are_on_disk(
     for file in layout.facts.iterdir():
         file.write_bytes(b"")
     assert readers(Migrated(layout, unsaved), BASE) == {"alice", "node"}
-    assert {"consent", "refused", "access"}.isdisjoint(os.listdir(layout.root / "v2"))
+    for name in ("consent", "refused", "access"):
+        (layout.root / "v2" / name).rename(layout.root / f"v2/{name}{suffix}")
 
     assert migrate(layout, list) == {}
     assert readers(Migrated(layout), BASE) == {"alice", "node"}

@@ -54,7 +54,7 @@ def node_may_read(layout: Layout, image: ImageReference) -> bool:
 class TestStart:
     def test_new_cache_names_its_format(self, layout: Layout) -> None:
         assert migrate(layout, list) == {}
-        assert files_in(layout.root).keys() == {"format-3", "lock", "readers", "v2/.migrated.json.3", "v2/labels.json"}
+        assert files_in(layout.root).keys() == {"format-3", "lock", "readers", "v2/.migrated.json.3"}
 
     def test_finished_migration_is_not_repeated(self, layout: Layout) -> None:
         migrate(layout, list)
@@ -187,17 +187,6 @@ class TestKeptCopies:
 
         migrate(layout, lambda: [goal])
         assert stored_kept_copies(layout)[goal.id].subject == goal.subject
-
-
-class TestAgeMarks:
-    def test_labels_are_created_at_each_start_and_never_replaced(self, layout: Layout) -> None:
-        migrate(layout, list)
-        layout.labels.unlink()
-        migrate(layout, list)
-        assert layout.labels.exists()
-        layout.labels.write_text("mine")
-        migrate(layout, list)
-        assert layout.labels.read_text() == "mine"
 
 
 class TestUrlLabels:
