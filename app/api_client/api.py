@@ -30,7 +30,7 @@ from app.api.models import (
 )
 from app.api_client.node import NodeClient, NodeUnreachable, fault_text
 from app.content import key_proof
-from app.content.reference import ALL_FILES, FileSelection
+lazy from app.content.reference import ALL_FILES, FileSelection
 
 
 def status(node: NodeClient) -> Status:
@@ -98,14 +98,15 @@ def start_preheat(
     node: NodeClient,
     references: list[str],
     nodes: int | str,
-    selection: FileSelection = ALL_FILES,
+    selection: FileSelection | None = None,
     authorization: str | None = None,
 ) -> Preheat:
     """Start pre-pulling `references` onto some nodes, and return without waiting for the downloads.
 
-    `nodes` is a number of nodes, or `"all"`. `selection` and `authorization` apply only to models.
+    `nodes` is a number of nodes, or `"all"`. `selection` and `authorization` apply only to models. Without a
+    selection, all their files are downloaded.
     """
-    document = {"references": references, "nodes": nodes, **asdict(selection)}
+    document = {"references": references, "nodes": nodes, **asdict(selection or ALL_FILES)}
     headers = {"X-Hub-Authorization": authorization} if authorization else {}
     return _call(node, Preheat, "POST", "/api/v1/preheat", json.dumps(document).encode(), **headers)
 

@@ -4,10 +4,10 @@ import json
 import re
 from collections.abc import Iterator
 
-import rich.box
-from rich.console import Console
-from rich.table import Table
-from rich.text import Text
+lazy import rich.box
+lazy from rich.console import Console
+lazy from rich.table import Table
+lazy from rich.text import Text
 
 from app.api.models import GoalStatus
 

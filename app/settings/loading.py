@@ -11,11 +11,11 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final, Literal, get_args, get_origin
 
-import yaml
 from pydantic import ValidationError
 from pydantic.fields import FieldInfo
 from pydantic_core import ErrorDetails
-from yaml.reader import ReaderError
+lazy import yaml
+lazy from yaml.reader import ReaderError
 
 from app.errors import PeerdError
 from app.paths import is_file

@@ -1,39 +1,31 @@
-"""What a node and its init container load. Each module adds to the time until a new node serves."""
+"""Commands import only what they use, and a node imports everything before it serves."""
 
-from pathlib import Path
+import sys
 
 import pytest
 
-from tests.support.certificates import certify
-from tests.support.commands import completed
-from tests.support.forked import EXECUTABLE
-from tests.support.nodes import NO_CONTAINERD, running_alone
+from tests.support.commands import output_of
 
 pytestmark = pytest.mark.system
 
-LISTING_IMPORTS = ("env", "PYTHONPROFILEIMPORTTIME=1")
+
+def test_status_loads_no_tables_and_no_yaml_before_it_needs_them() -> None:
+    script = "import sys, app.cli.commands.status; print(*sys.modules)"
+    assert {"rich", "yaml", "app.content.reference"}.isdisjoint(output_of([sys.executable, "-c", script]).split())
 
 
-def imported(lines: list[str]) -> set[str]:
-    return {line.rpartition("|")[2].strip() for line in lines}
-
-
-def test_serving_node_loads_no_large_package_that_it_does_not_use(tmp_path: Path) -> None:
-    tls = certify(tmp_path / "certs", {"node-1": "127.0.0.1"})["node-1"]
-    with running_alone(tmp_path, *tls, around=LISTING_IMPORTS) as node:
-        for path in ("/", "/api/v1/status", "/api/v1/findings", "/metrics/prometheus"):
-            assert node.ask(path).status == 200
-    modules = imported(node.program.logged("import time:"))
-    assert {"fastapi", "grpc", "httpx"} <= modules
-    assert not {"rich", "cryptography", "pydantic.v1.main"} & modules
-
-
-def test_installing_mirrors_loads_neither_the_api_nor_its_client(tmp_path: Path) -> None:
-    config = tmp_path / "config.toml"
-    config.write_text(f'version = 2\n[plugins."io.containerd.grpc.v1.cri".registry]\nconfig_path = "{tmp_path}"\n')
-    options = ("--hosts", "registry.test", "--containerd-config", config, *NO_CONTAINERD)
-    run = completed([*LISTING_IMPORTS, EXECUTABLE, "hosts", "install", *options])
-    assert run.stdout == f"registry.test: installed ({tmp_path})\n"
-    modules = imported(run.stderr.splitlines())
-    assert "tomlkit" in modules
-    assert not {"app.api.models", "app.containerd.store", "httpx"} & modules
+def test_no_request_waits_for_a_lazy_import() -> None:
+    """A module that a node shares with the commands may be lazy only about what the node has loaded anyway."""
+    script = """if True:
+        import sys
+        lazy = set()
+        def note(importer, imported, _names):
+            if importer.startswith(("app.", "peerd_gossip.")):
+                lazy.add(imported)
+            return True
+        sys.set_lazy_imports_filter(note)
+        import app.main
+        assert lazy
+        print(*lazy - sys.modules.keys())
+    """
+    assert output_of([sys.executable, "-c", script]).split() == []

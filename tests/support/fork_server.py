@@ -99,6 +99,8 @@ def _compute_once() -> None:
 def _load() -> None:
     # As `peerd serve` sets them before it imports gRPC.
     os.environ.update(GRPC_VERBOSITY="ERROR", GRPC_ENABLE_FORK_SUPPORT="0")
+    # Or each forked command would load its lazy imports again.
+    sys.set_lazy_imports_filter(lambda importer, *_: not importer.startswith("app."))
     commands = importlib.import_module("app.cli.commands")
     for module in pkgutil.iter_modules(commands.__path__, "app.cli.commands."):
         importlib.import_module(module.name)

@@ -6,11 +6,11 @@ from pathlib import Path
 
 import click
 
-from app.cli.authority import Credentials, IpAddress, issue, new_authority, trusted_certificates, write_files
 from app.cli.options import ExampleCommand, parsed_by
 from app.errors import BadRequest
 from app.paths import exists
 from app.settings.values import parse_node_name
+lazy from app.cli.authority import Credentials, IpAddress, issue, new_authority, trusted_certificates, write_files
 
 _DIRECTORY = click.Path(path_type=Path, file_okay=False)
 _FILE = click.Path(path_type=Path, dir_okay=False)

@@ -7,14 +7,14 @@ import time
 from pathlib import Path
 
 import click
-from rich.console import Console
+lazy from rich.console import Console
 
-from app.cli.demo_output import show_step, show_totals, show_verdict
 from app.cli.options import ExampleCommand, parsed_by
-from app.demo.nodes import DemoCluster, NodeFailed, RunningNode
-from app.demo.registry import DemoRegistry, serving
-from app.demo.steps import REGISTRY, REPOSITORY, problems_in, run_steps
 from app.settings.values import parse_size
+lazy from app.cli.demo_output import show_step, show_totals, show_verdict
+lazy from app.demo.nodes import DemoCluster, NodeFailed, RunningNode
+lazy from app.demo.registry import DemoRegistry, serving
+lazy from app.demo.steps import REGISTRY, REPOSITORY, problems_in, run_steps
 
 _IMAGE_BYTES_MIN = 1024
 

@@ -13,11 +13,11 @@ from app.api_client.node import NodeClient
 from app.cli.findings import show_finding, show_remedy
 from app.cli.node_option import configured_node_option, json_option, node_at
 from app.cli.options import ExampleCommand, settings_options
-from app.doctor.checks import examine
 from app.doctor.finding import Severity
-from app.doctor.helm_advice import HelmRelease
 from app.doctor.overlaybd import USUAL_CONFIG
 from app.settings import Settings
+lazy from app.doctor.checks import examine
+lazy from app.doctor.helm_advice import HelmRelease
 
 
 @click.command(

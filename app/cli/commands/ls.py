@@ -5,8 +5,8 @@ from datetime import UTC, datetime
 from functools import partial
 
 import click
-from rich.table import Table
-from rich.text import Text
+lazy from rich.table import Table
+lazy from rich.text import Text
 
 from app.api.models import GoalList, Item, ItemList
 from app.api_client import api

@@ -5,7 +5,7 @@ from functools import partial
 
 import click
 from click.core import ParameterSource
-from rich.table import Table
+lazy from rich.table import Table
 
 from app.api.models import Pull, PullList, Rollout, RolloutCopies
 from app.api_client import api

@@ -1,7 +1,7 @@
 """`peerd purge`: removes content from the cache."""
 
 import click
-from rich.table import Table
+lazy from rich.table import Table
 
 from app.admin.purge_targets import parse_target
 from app.api.models import Purge

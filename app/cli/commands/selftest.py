@@ -15,13 +15,13 @@ from app.cli.node_option import configured_node_option, node_at
 from app.cli.options import ExampleCommand, settings_options
 from app.cli.texts import bytes_text
 from app.content.requester import Requester
-from app.demo.image import ImagePart
-from app.demo.registry import DemoRegistry, serving
 from app.errors import BadRequest, Unobtainable
-from app.observability.savings import SELFTEST_REGISTRY
 from app.settings import Settings
 from app.settings.loading import load_tls_key
-from app.upstream.policy.url import UpstreamUrl
+lazy from app.demo.image import ImagePart
+lazy from app.demo.registry import DemoRegistry, serving
+lazy from app.observability.savings import SELFTEST_REGISTRY
+lazy from app.upstream.policy.url import UpstreamUrl
 
 _SIZE_BYTES: Final = 16 << 20
 _PEERS_SECONDS_MAX: Final = 15.0

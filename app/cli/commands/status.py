@@ -4,7 +4,7 @@ import json
 from datetime import UTC, datetime
 
 import click
-from rich.table import Table
+lazy from rich.table import Table
 
 from app.api.models import ClusterTotals, MemberList, Report, Savings, Status, TransferList
 from app.api_client import api
