@@ -9,7 +9,7 @@ import importlib
 import os
 import pkgutil
 import sys
-from typing import Any, Final, NoReturn
+from typing import Any, Final, NoReturn, override
 
 import click
 
@@ -32,10 +32,12 @@ _USAGE_ERRORS: Final = (BadRequest, SettingsError)
 class Commands(ExampleCommand, click.Group):
     """Loads commands from their modules, and converts errors to exit codes."""
 
-    def list_commands(self, ctx: click.Context) -> list[str]:  # noqa: ARG002 - click's signature
+    @override
+    def list_commands(self, ctx: click.Context) -> list[str]:
         """Return the sorted names of all commands."""
         return sorted(module.name for module in pkgutil.iter_modules(commands_package.__path__))
 
+    @override
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
         """Import and return a command, or None if there is none with this name."""
         if cmd_name not in self.list_commands(ctx):
@@ -45,6 +47,7 @@ class Commands(ExampleCommand, click.Group):
         command.name = cmd_name
         return command
 
+    @override
     def resolve_command(
         self, ctx: click.Context, args: list[str]
     ) -> tuple[str | None, click.Command | None, list[str]]:
@@ -55,6 +58,7 @@ class Commands(ExampleCommand, click.Group):
             available = ", ".join(self.list_commands(ctx))
             raise click.UsageError(f"{error.format_message()} Available commands: {available}.", ctx) from None
 
+    @override
     def invoke(self, ctx: click.Context) -> Any:
         """Run the selected command, and turn expected errors into a message and an exit code."""
         try:

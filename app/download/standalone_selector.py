@@ -1,13 +1,14 @@
 """Chooses the sources of chunks for a node without peers. Also has helpers that `app.swarm` shares."""
 
 from collections.abc import Awaitable, Callable, Iterator, Sequence
+from typing import override
 
 from app.content.byte_range import ByteRange
-from app.content.source import Candidate, Content, Demand, RangeSink, Sink, Source
+from app.content.source import Candidate, Content, Demand, RangeSink, Sink, Source, SourceSelector
 
 
-class StandaloneSelector:
-    """A `SourceSelector` that tries the `local` sources and then upstream.
+class StandaloneSelector(SourceSelector):
+    """Tries the `local` sources and then upstream.
 
     It prefetches in the order in which the client reads.
     """
@@ -16,25 +17,30 @@ class StandaloneSelector:
         self._local = local
         self._upstream = upstream
 
-    def candidates(self, content: Content, chunk: int, demand: Demand) -> Iterator[Candidate]:  # noqa: ARG002
+    @override
+    def candidates(self, content: Content, chunk: int, demand: Demand) -> Iterator[Candidate]:
         """Yield the candidates of the local sources, and then those of upstream."""
         for source in self._local:
             yield from source.candidates(content, chunk)
         yield from map(RangeCandidate, self._upstream.candidates(content, chunk))
 
-    def choose(self, content: Content, wanted: int, first: int) -> int:  # noqa: ARG002
+    @override
+    def choose(self, content: Content, wanted: int, first: int) -> int:
         """Return the first chunk in the bit set `wanted` at or after `first`. If there is none, wrap around to 0."""
         return next_in_order(wanted, first)
 
-    def others(self, content: Content) -> int:  # noqa: ARG002
+    @override
+    def others(self, content: Content) -> int:
         """Return 0, because no other node fetches the blob."""
         return 0
 
-    def is_whole_nearby(self, content: Content) -> bool:  # noqa: ARG002
+    @override
+    def is_whole_nearby(self, content: Content) -> bool:
         """Return False, because there are no peers."""
         return False
 
-    def link_share(self, content: Content) -> float:  # noqa: ARG002
+    @override
+    def link_share(self, content: Content) -> float:
         """Return 1, so that prefetching is not scaled down. `Parallelism` already adapts to the speed of the link."""
         return 1.0
 

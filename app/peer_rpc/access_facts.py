@@ -10,6 +10,7 @@ from collections.abc import Callable, Collection, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial, reduce
+from typing import override
 
 from starlette.routing import Route
 
@@ -51,8 +52,9 @@ class FactsClient(AccessPeers):
     others: OtherNodes
     collapser: PeerCollapser
 
+    @override
     async def first_report(self, question: Question, *, or_owner: bool = False) -> Report:
-        """See `Peers`. One deadline applies to all peers together.
+        """One deadline applies to all peers together.
 
         A peer that misses the deadline is recorded as silent, so that the later steps of the pull avoid it.
         """
@@ -76,10 +78,11 @@ class FactsClient(AccessPeers):
                 return await asking.first(members, ask, self.client.delays.next_seconds) or Report()
         return Report()
 
+    @override
     async def reports(
         self, question: Question, *, keepers: Collection[str] = (), groups: Sequence[Collection[str]] = ()
     ) -> Report:
-        """See `Peers`. The nodes that coordinate the content's download are asked too."""
+        """The nodes that coordinate the content's download are asked too."""
         live_members = self.live_members()
         members = {
             *self.peers.with_keepers(self._best(question), _texts(question), _topic(question), groups),
@@ -99,32 +102,32 @@ class FactsClient(AccessPeers):
         may_be_foreign = is_unknown and not silent <= self._having_in_scope(question)
         return reduce(operator.or_, found.values(), _UNKNOWN_COPY if may_be_foreign else Report())
 
+    @override
     async def reports_on(self, question: Question, principal: str) -> Report:
-        """See `Peers`."""
         members = self._knowing(question.scope, principal)
         asked = (self.peers.best(members, _topic(question)) or members)[:ASKED_MAX]
         return reduce(operator.or_, (await self._each(asked, question)).values(), Report())
 
+    @override
     def may_have(self, question: Question) -> bool:
-        """See `Peers`."""
         return bool(self.peers.advertising(_texts_of_copies(question)))
 
+    @override
     def knowing(self, scope: Name, principal: str) -> Sequence[str]:
-        """See `Peers`."""
         return [member.name for member in self._knowing(scope, principal)]
 
     async def public_facts(self, location: BlobInRegistry | ManifestInRegistry) -> Sequence[Fact] | None:
         """See `Peers`."""
         return await self.collapser.public_facts(location)
 
+    @override
     async def exchange(self, name: str, scope: Name, own: Sequence[Fact]) -> Sequence[Fact] | None:
-        """See `Peers`."""
         message = FactsMessage(scope.identity, now_ms(), tuple(own))
         response = await self.others.ask_now(name, FACTS, message, DOCUMENT_SECONDS)
         return None if response is None else response.facts_at(now_ms())
 
+    @override
     async def gets_page(self, name: str, scope: Name) -> bool | None:
-        """See `Peers`."""
         response = await self.others.ask_now(name, PAGE, KeptScope(scope.identity), CALL_SECONDS)
         return None if response is None else response.is_page
 

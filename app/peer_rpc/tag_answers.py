@@ -4,6 +4,7 @@ import random
 from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import partial
+from typing import override
 
 from starlette.routing import Route
 
@@ -31,16 +32,16 @@ class TagClient(TagPeers):
     others: OtherNodes
     rng: random.Random
 
+    @override
     async def answers(self, tag: Name, own: Resolution | None) -> Sequence[Resolution]:
-        """See `TagPeers`."""
         first = own or await self.peers.resolve(tag)
         if first is not None and not self._differing(tag, first):
             return [first]
         ask = partial(self.peers.document, path=protocol.name_path(tag), read=Resolution.from_json)
         return await asking.each(self._knowing(tag), ask, at_once=ASKED_AT_ONCE)
 
+    @override
     async def tell(self, tag: Name, own: Resolution) -> Sequence[Resolution]:
-        """See `TagPeers`."""
         names = sorted(one.name for one in self._differing(tag, own))
         notified = self.rng.sample(names, min(len(names), NOTIFIED_MAX))
         responses, _ = await self.others.ask_all(notified, TAG, TagAnswer(tag.identity, own))

@@ -23,6 +23,7 @@ import logging
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
+from typing import override
 
 from app.cache.advertised import KeyListener
 from app.cache.chunk_cache import ChunkCache
@@ -65,6 +66,7 @@ class StoreEntry(Entry):
         for index in range(self.meta.chunks):
             self.table.put(index, bytes(CHECKSUM_SIZE), is_cached=True)
 
+    @override
     def file(self) -> OpenFile:
         """Return containerd's open file.
 
@@ -79,12 +81,14 @@ class StoreEntry(Entry):
             self._hold(opened)
         return opened
 
+    @override
     def is_deleted(self) -> bool:
         """Return whether no chunk can be served any more, as when containerd has deleted a file that is not open."""
         with suppress(OSError):
             self.file()  # Withdraws the blob if the file was deleted.
         return not self.present
 
+    @override
     def detach(self) -> None:
         """Prepare the entry for its removal, so that clients that are reading it can finish.
 
@@ -97,12 +101,14 @@ class StoreEntry(Entry):
                 return
         self._lose_all()
 
+    @override
     def _lose_all(self) -> None:
         if not self._is_verified:  # Other sources must not be compared with checksums that may be wrong.
             self.table = ChunkTable()
         super()._lose_all()
 
-    def origin(self, index: int) -> SourceKind:  # noqa: ARG002 -- all of it is containerd's
+    @override
+    def origin(self, index: int) -> SourceKind:
         """Return containerd as the source, however often the chunk was read before."""
         return SourceKind.CONTAINERD
 
@@ -113,6 +119,7 @@ class StoreEntry(Entry):
             self._has_checksums = True
             self._is_verified = cached.verified
 
+    @override
     async def prepare(self, *, has_mismatch: bool = False) -> None:
         """Read the whole blob to verify its digest and compute its checksums, if that is needed.
 
@@ -137,6 +144,7 @@ class StoreEntry(Entry):
         for index, checksum in enumerate(checksums):
             self.table.put(index, checksum, is_cached=self.has(index))
 
+    @override
     def drop(self, chunks: range) -> None:
         """Stop sharing containerd's blob, because a chunk is corrupt. containerd's file is not changed.
 
@@ -153,6 +161,7 @@ class _LentEntry(Entry):
     """A temporary entry with some chunks of one of containerd's blobs, held in memory for one peer."""
 
     @property
+    @override
     def bits(self) -> int:
         """A bit mask with one set bit for each chunk of the blob.
 

@@ -1,7 +1,7 @@
 """Keeps a file at a URL. The version of a file is its content ID."""
 
 import time
-from typing import Any
+from typing import Any, override
 
 from app.access.background.readiness import CheckedCopy, ClientGroup, ClientRole, DryRunClient
 from app.access.request import AccessRequest
@@ -32,6 +32,7 @@ class KeptFile(KeptContent):
         super().__init__(goal, context)
         self._file = file
 
+    @override
     async def ask(self, progress: GoalProgress) -> UpstreamState:
         """Look up the file's current version. Without a kept copy, return `Resolved()` and send no request."""
         if self.kept_copy is None:
@@ -43,6 +44,7 @@ class KeptFile(KeptContent):
             return LookupFailed(error)
         return Resolved(SeenVersion(content_id(found.content), asked_at))
 
+    @override
     async def probe(self) -> None:
         """Ask upstream about the file, bypassing all caches. Raises SourceLied if it sends a login page instead."""
         location = FileAtUrl(self._file.url, requester=Requester.NODE)
@@ -55,17 +57,21 @@ class KeptFile(KeptContent):
         if is_page_for([kept], stat.media_type, stat.validator):
             raise SourceLied(f"upstream answers with a page for {location}")
 
+    @override
     async def _has_credential(self) -> bool:
         return self._request().client != ANONYMOUS
 
+    @override
     async def is_fetched_with(self, identity: Identity) -> bool:
         """Return whether `identity` is the credential with which this node downloads the file."""
         return identity == self._request().client
 
+    @override
     async def job(self, version: SeenVersion | None, via: Via) -> PullJob:
         """Return a job that downloads the current version of the file, because a URL cannot ask for another version."""
         return self._job(self._file, via)
 
+    @override
     async def as_copy(self, kept_copy: KeptCopy, upstream_state: UpstreamState) -> CheckedCopy:
         """Return the input for the readiness check, which simulates downloads of the file without upstream.
 
@@ -75,6 +81,7 @@ class KeptFile(KeptContent):
         role = ClientRole(ClientGroup.EVERYBODY if request.client == ANONYMOUS else ClientGroup.ACCEPTED)
         return self._copy(kept_copy, upstream_state, request.scope, [role], request.location)
 
+    @override
     async def pull(self, kept_copy: KeptCopy, client: DryRunClient) -> None:
         """Request the file as `client` would. Raises NotCached if the result is not the kept version."""
         found = await client.access.find(self._location(client.access.requester))

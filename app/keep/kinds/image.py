@@ -6,6 +6,7 @@ Unlike models and files, a kept image can still be pulled after upstream has del
 import time
 from contextlib import nullcontext, suppress
 from dataclasses import replace
+from typing import override
 
 from app.access.background.readiness import ACCEPTED_BEFORE, CheckedCopy, DryRunClient
 from app.access.checks.tags import Staleness
@@ -56,6 +57,7 @@ class KeptImage(KeptContent):
 
     # Asking upstream
 
+    @override
     async def ask(self, progress: GoalProgress) -> UpstreamState:
         """Ask the registry which digest to keep. If that fails, fall back to a digest that the nodes know.
 
@@ -187,21 +189,26 @@ class KeptImage(KeptContent):
         is_found_here = self._kept_copies.is_deleted(self.goal.subject, version.version)
         return is_found_here or self._versions.is_deleted_somewhere(self._image, version.version)
 
+    @override
     async def is_at_upstream(self) -> bool | None:
         """Return whether the registry still has the whole image. None if it fails to respond or may not be asked."""
         return await super().is_at_upstream() if self._context.pull_through else None
 
+    @override
     async def probe(self) -> str:
         """Ask the registry for the image's current digest, bypassing all caches."""
         return str((await self._versions.stat(self._image.location)).digest)
 
+    @override
     async def _has_credential(self) -> bool:
         return await self._context.upstream.has_credential(self._image.location)
 
+    @override
     async def is_fetched_with(self, identity: Identity) -> bool:
         """Return whether `identity` is this node's own registry credential."""
         return identity.is_own_node_credential
 
+    @override
     async def _probe_all(self) -> None:
         version = await self.probe()
         await self._versions.check_parts(self._image, version)
@@ -210,10 +217,12 @@ class KeptImage(KeptContent):
 
     # Downloading
 
+    @override
     async def job(self, version: SeenVersion | None, via: Via) -> PullJob:
         """Return a job that downloads the image by digest, so that a tag which moves meanwhile changes nothing."""
         return self._job(self._at(version.version) if version else self._image, via)
 
+    @override
     def own_names(self, version: SeenVersion) -> dict[Name, Resolution]:
         """Return a mapping from the image's tag to the kept digest. It is empty if the image has no tag.
 
@@ -227,10 +236,12 @@ class KeptImage(KeptContent):
 
     # Checking the copy
 
+    @override
     async def has_left_out(self, kept_copy: KeptCopy) -> bool:
         """Return whether a foreign layer that was unavailable during the download can be fetched now."""
         return await self._finds_more(kept_copy, self._job(self._at(kept_copy.version), Via.COPY))
 
+    @override
     async def as_copy(self, kept_copy: KeptCopy, upstream_state: UpstreamState) -> CheckedCopy:
         """Return the input for the readiness check, which simulates pulls of the image without upstream."""
         image = self._at(kept_copy.version).location
@@ -241,6 +252,7 @@ class KeptImage(KeptContent):
         )
         return self._copy(kept_copy, upstream_state, scope_of(image), roles, image)
 
+    @override
     async def pull(self, kept_copy: KeptCopy, client: DryRunClient) -> None:
         """Request all manifests and blobs of the copy as a client would.
 

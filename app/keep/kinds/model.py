@@ -3,6 +3,7 @@
 import asyncio
 import time
 from contextlib import suppress
+from typing import override
 
 from app.access.background.readiness import ACCEPTED_BEFORE, CheckedCopy, ClientGroup, ClientRole, DryRunClient
 from app.access.rules.decision import Identity, is_unanswered
@@ -35,6 +36,7 @@ class KeptModel(KeptContent):
         super().__init__(goal, context)
         self._model = model
 
+    @override
     async def ask(self, progress: GoalProgress) -> UpstreamState:
         """Ask the hub for the model's current commit. Without a kept copy, return `Resolved()` and send no request."""
         if (kept_copy := self.kept_copy) is None:
@@ -64,20 +66,24 @@ class KeptModel(KeptContent):
                 raise
         return await hub.commit(tree, token)
 
+    @override
     async def probe(self) -> str:
         """Ask the hub for the model's current commit, bypassing all caches."""
         hub, tree = self._hub_and_tree()
         return await hub.source.commit(tree, await self._token())
 
+    @override
     async def _has_credential(self) -> bool:
         return await self._token() is not None
 
+    @override
     async def is_fetched_with(self, identity: Identity) -> bool:
         """Return whether `identity` has the token with which this node downloads the model."""
         if identity.authorization is None or self._model.hub not in self._context.puller.hubs:
             return False
         return identity.authorization == await self._token()
 
+    @override
     async def _probe_all(self) -> None:
         hub, tree = self._hub_and_tree()
         commit = await self.probe()
@@ -85,6 +91,7 @@ class KeptModel(KeptContent):
         with suppress(Unlisted):
             await hub.source.listing(tree.at(commit), await self._token())
 
+    @override
     async def job(self, version: SeenVersion | None, via: Via) -> PullJob:
         """Return a job that downloads the revision in the list entry. `version` is ignored.
 
@@ -92,6 +99,7 @@ class KeptModel(KeptContent):
         """
         return self._job(self._model, via, await self._token())
 
+    @override
     async def has_left_out(self, kept_copy: KeptCopy) -> bool:
         """Return whether the copy should be downloaded again, because it was made without the hub's file list.
 
@@ -101,6 +109,7 @@ class KeptModel(KeptContent):
         has_listing = any(one.media_type == LISTING_TYPE for one in kept_copy.resolutions.values())
         return not has_listing and await self._finds_more(kept_copy, await self.job(None, Via.ANY))
 
+    @override
     async def as_copy(self, kept_copy: KeptCopy, upstream_state: UpstreamState) -> CheckedCopy:
         """Return the input for the readiness check, which simulates pulls of the copy without the hub.
 
@@ -115,6 +124,7 @@ class KeptModel(KeptContent):
             kept_copy, upstream_state, repository_scope(hub.source.url, tree), [*roles, ACCEPTED_BEFORE], None
         )
 
+    @override
     async def pull(self, kept_copy: KeptCopy, client: DryRunClient) -> None:
         """Request each selected file of the model as `client` would. Raises NotCached if the kept copy lacks a file."""
         hub, tree = self._hub_and_tree()
