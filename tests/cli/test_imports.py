@@ -10,7 +10,7 @@ pytestmark = pytest.mark.system
 
 
 def test_status_loads_no_tables_and_no_yaml_before_it_needs_them() -> None:
-    script = "import sys, app.cli.commands.status; print(*sys.modules)"
+    script = "import sys, app.cli; app.cli.main.get_command(None, 'status'); print(*sys.modules)"
     assert {"rich", "yaml", "app.content.reference"}.isdisjoint(output_of([sys.executable, "-c", script]).split())
 
 
