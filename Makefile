@@ -128,7 +128,7 @@ e2e: $(VENV)/.installed-dev  ## Test the image, the chart and the manual on a re
 conformance: $(VENV)/.installed-dev  ## Run the OCI distribution conformance suite through both listeners; needs Go
 	PEERD_TEST_NEEDS=required $(BIN)/python -m pytest --capture no tests/conformance
 
-bench: $(VENV)/.installed-dev  ## Run the benchmarks and update docs/benchmarks.md
+bench: $(VENV)/.installed-dev  ## Run the benchmarks and update their tables in the manual
 	$(BIN)/python -m bench $(BENCH)
 
 ##@ Long searches with new seeds

@@ -1,4 +1,4 @@
-"""Runs benchmarks, and replaces their tables in docs/benchmarks.md.
+"""Runs benchmarks, and replaces their tables in docs/benchmarks.md and docs/development/measurements.md.
 
     python -m bench                 run all, in two to three hours
     python -m bench memory gossip   run these
@@ -24,7 +24,7 @@ from pathlib import Path
 from bench import processors
 
 HERE = Path(__file__).parent
-PAGE = HERE.parent / "docs" / "benchmarks.md"
+PAGES = (HERE.parent / "docs" / "benchmarks.md", HERE.parent / "docs" / "development" / "measurements.md")
 
 BENCHMARKS = {
     "at_once": "four containerds that pull the same image at the same time",
@@ -114,8 +114,15 @@ def main() -> int:
         today = datetime.datetime.now(datetime.UTC).date()
         words = f'"{name} --spegel PATH"' if spegel else name
         caption = f"`make bench BENCH={words}` on {today}; {processor()}, {os.cpu_count()} cores; {withheld}."
-        PAGE.write_text(with_table(PAGE.read_text(), name, output, caption))
+        page = page_of(name)
+        page.write_text(with_table(page.read_text(), name, output, caption))
     return int(has_missed)
+
+
+def page_of(name: str) -> Path:
+    """Return the page that has the markers for a benchmark's table. Exactly one page must have them."""
+    (page,) = (page for page in PAGES if f"<!-- {name} -->\n" in page.read_text())
+    return page
 
 
 def run(command: list[str]) -> tuple[str, int]:

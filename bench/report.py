@@ -1,4 +1,4 @@
-"""Prints the results of a benchmark. `python -m bench` copies the table to docs/benchmarks.md, and nothing else."""
+"""Prints the results of a benchmark. `python -m bench` copies the table to the manual, and nothing else."""
 
 import statistics
 from collections.abc import Iterable, Sequence

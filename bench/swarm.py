@@ -11,8 +11,8 @@
 Nodes have 1 Gbit/s, the registry 10, and latency is 1 ms. Each node reads 512 chunks of 1 MiB. In a flash crowd all
 nodes start within a tenth of a second, and 1 % of them are slow (a fifth of the link speed) or fail during the
 download, half of these without leaving the cluster. Durations are multiples of the time that a node's own link needs.
-docs/benchmarks.md has the results. The same seed gives the same results. Exits with 1 if a result misses its goal. A
-run of the default sizes up to 1,000 or more also draws the completion times and how a chunk spreads.
+docs/development/measurements.md has the results. The same seed gives the same results. Exits with 1 if a result misses
+its goal. A run of the default sizes up to 1,000 or more also draws the completion times and how a chunk spreads.
 """
 
 import argparse

@@ -1,7 +1,7 @@
 """Simulates flash crowds of thousands of nodes on virtual time, with the same decision code that runs on a node.
 
 One seed determines everything random. `bench/swarm.py` runs large simulations and checks the goals; the tests run small
-ones and check each step. docs/benchmarks.md explains the results.
+ones and check each step. docs/development/measurements.md explains the results.
 """
 
 from bench.simulation.choices import Choices

@@ -10,7 +10,7 @@ from types import SimpleNamespace
 import pytest
 
 from bench import __main__ as runner
-from bench.__main__ import BENCHMARKS, PAGE, with_table
+from bench.__main__ import BENCHMARKS, page_of, with_table
 from bench.busy_node import request_in
 
 BENCHMARK = ["timeit", "-n1", "-r1", "-s", "import os, time; print(os.getpid(), flush=True)", "time.sleep(60)"]
@@ -44,18 +44,20 @@ def test_failed_benchmark_leaves_the_page_unchanged() -> None:
 def test_table_with_spegels_columns_is_replaced_only_with_spegel(
     options: list[str], table: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    page = tmp_path / "page.md"
+    other, page = tmp_path / "other.md", tmp_path / "page.md"
+    other.write_text("<!-- memory -->\nold\n<!-- /memory -->\n")
     page.write_text("<!-- cloud -->\nold\n<!-- /cloud -->\n")
 
     def run(_command: list[str]) -> tuple[str, int]:
         return "| new |\n", 0
 
-    monkeypatch.setattr(runner, "PAGE", page)
+    monkeypatch.setattr(runner, "PAGES", (other, page))
     monkeypatch.setattr(runner, "run", run)
     monkeypatch.setattr(runner.processors, "since", lambda _ticks: SimpleNamespace(busy=1.0, kept_back=0.0))
     monkeypatch.setattr(sys, "argv", ["bench", "cloud", *options])
     assert runner.main() == 0
     assert table in page.read_text().splitlines()
+    assert "old" in other.read_text().splitlines()
 
 
 @pytest.mark.parametrize(
@@ -67,5 +69,5 @@ def test_busy_node_reads_the_request_as_the_chart_does(requests: dict[str, objec
 
 @pytest.mark.parametrize("name", BENCHMARKS)
 def test_page_has_a_table_of_each_benchmark(name: str) -> None:
-    page = PAGE.read_text()
+    page = page_of(name).read_text()
     assert "\n| " in page[page.index(f"<!-- {name} -->\n") : page.index(f"<!-- /{name} -->\n")]
