@@ -285,9 +285,9 @@ def test_states_of_an_image_that_is_found_by_a_part_of_its_name(world: World, tm
         get(second, "/v2/open/app/manifests/v1?ns=reg.test")
         found = ls_cluster(second, "open")
         assert "Showing reg.test/open/app." in found.stderr
-        assert "0 of 2 in containerd, 1 only cached, 1 only the manifest" in found.stdout
-        assert re.findall(r"app:v1 +(only \D+?) +1 +(node-\d)", found.stdout) == [
-            ("only cached", "node-1"),
+        assert "1 of 2, and 1 in part" in found.stdout
+        assert re.findall(r"app:v1 +(\D+?) +1 +(node-\d)", found.stdout) == [
+            ("in peerd's cache", "node-1"),
             ("only the manifest", "node-2"),
         ]
         for typed, names in (("app", "reg.test/alice/app, reg.test/open/app"), ("reg.test/open", "reg.test/open/app")):

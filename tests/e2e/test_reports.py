@@ -70,7 +70,7 @@ def test_answers_to_an_operator(cluster: Cluster, peerd: Installation, upstreams
     assert rollout["copies"]["count"] == pytest.approx(new.copies(), abs=0.02)
     assert (rollout["failed_pulls"], rollout["copies"]["complete"]) == (0, True)
     assert re.search(r"^nodes +3 complete\nmedian ", peerd.run("pulls --cluster asked"), re.MULTILINE)
-    assert "3 of 3 in containerd" in peerd.run("ls --cluster asked:2")
+    assert re.search(r"in containerd +3 ", peerd.run("ls --cluster asked:2"))
     after = totals()
     assert [one["since"] for one in after["nodes"]] == [one["since"] for one in before["nodes"]]
     assert after["upstream_bytes"] - before["upstream_bytes"] == pytest.approx(sent, rel=0.01)

@@ -30,12 +30,14 @@ from app.errors import Unobtainable
 
 _STATES = {
     "containerd": "in containerd",
-    "prepared": "prepared",
-    "cached": "only cached",
-    "partly_cached": "partly cached",
+    "prepared": "unpacked in advance",
+    "cached": "in peerd's cache",
+    "partly_cached": "partly in peerd's cache",
     "manifest_only": "only the manifest",
-    "unknown": "unknown",
+    "unknown": "unknown how much",
 }
+"""The words of the web page for the states of an image on a node."""
+
 _MISSING = {
     "no_answer": "the list is incomplete, because these nodes did not answer",
     "truncated": "Included only with what was read most recently",
@@ -67,7 +69,7 @@ def command(
     A second table shows what the cluster keeps or prepares, if anything; with --json, the key `goals`.
 
     IMAGE is a name or a part of it, without a tag for all its tags, or the beginning of a digest. With --cluster, up to
-    ten nodes are named for each state: in containerd, prepared, or only cached. With --json, the key `holders` has all.
+    ten nodes are named for each state, such as in containerd or in peerd's cache. With --json, `holders` has all.
 
     Content whose name is unknown or private is listed by its digest or key. Private images in containerd have their
     names if this command can read the node's --tls-key, as it can in the node's pod. With --cluster, nodes that are not
@@ -136,13 +138,11 @@ def _holders_table(listed: ItemList) -> Table:
 
 
 def _nodes(item: Item, nodes: int) -> str:
-    """Say how many of the `nodes` have an item: for an image in which state, and otherwise how completely."""
-    if item.states is None:
-        partial_nodes = item.nodes - item.complete_nodes
-        return f"{item.complete_nodes} of {nodes}" + (f" (+{partial_nodes} partial)" if partial_nodes else "")
-    counts = item.states.model_dump(exclude={"containerd"})
-    others = (f"{count} {_STATES[state]}" for state, count in counts.items() if count)
-    return ", ".join([f"{item.states.containerd} of {nodes} in containerd", *others])
+    """Say how many of the `nodes` have all of an item, and how many have a part, as the web page does."""
+    states = item.states
+    complete = item.complete_nodes if states is None else states.containerd + states.prepared + states.cached
+    in_part = item.nodes - complete
+    return f"{complete} of {nodes}" + (f", and {in_part} in part" if in_part else "")
 
 
 def _goals_table(goals: GoalList) -> Table:
