@@ -8,14 +8,15 @@ asked about all images. Then each pull is simulated, with the code that decides 
 
 In the command:
 
-    `json_objects`     splits kubectl's output into objects, without holding all of it in memory
-    `workloads`        finds the workloads in these objects, each with its images, platforms and pull secrets
-    `run`              sends the requests of both phases to the node
-    `report`           turns the results into reasons and steps
+    `json_objects`         splits kubectl's output into objects, without holding all of it in memory
+    `kubernetes_objects`   has the fields of these objects that matter
+    `workloads`            finds the workloads in these objects, each with its images, platforms and pull secrets
+    `run`                  sends the requests of both phases to the node
+    `report`               turns the results into reasons and steps
 
 In the node:
 
-    `registry_check`   asks the registry as a pull would, and downloads missing layers
-    `simulation`       simulates a pull on a new node
-    `copies`           counts the nodes that have each blob
+    `registry_check`       asks the registry as a pull would, and downloads missing layers
+    `simulation`           simulates a pull on a new node
+    `copies`               counts the nodes that have each blob
 """

@@ -7,14 +7,14 @@ import re
 from base64 import b64decode
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping
-from dataclasses import dataclass, field
-from typing import Annotated, Any
-
-from pydantic import Field
+from dataclasses import dataclass
+from functools import partial
+from typing import Any
 
 from app.content.digest import Digest
 from app.content.json_text import parsed, validated
 from app.content.reference import ImageReference
+from app.drill.kubernetes_objects import Node, Pod, Secret
 from app.errors import BadRequest
 from app.upstream import Credential
 from app.upstream.auth.provider_protocol import in_keyring
@@ -88,106 +88,6 @@ def inventory_of(objects: Iterable[Any]) -> Inventory:
     return collector.inventory()
 
 
-# The fields of Kubernetes' objects that matter here.
-
-
-@dataclass(frozen=True, slots=True)
-class _Owner:
-    kind: str
-    name: str
-    controller: bool = False
-
-
-@dataclass(frozen=True, slots=True)
-class _Metadata:
-    name: str
-    namespace: str = "default"
-    labels: Mapping[str, str] = field(default_factory=dict)
-    owners: Annotated[tuple[_Owner, ...], Field(alias="ownerReferences")] = ()
-
-
-@dataclass(frozen=True, slots=True)
-class _Container:
-    name: str
-    image: str
-    policy: Annotated[str, Field(alias="imagePullPolicy")] = ""
-
-
-@dataclass(frozen=True, slots=True)
-class _VolumeImage:
-    reference: str
-    policy: Annotated[str, Field(alias="pullPolicy")] = ""
-
-
-@dataclass(frozen=True, slots=True)
-class _Volume:
-    image: _VolumeImage | None = None
-
-
-@dataclass(frozen=True, slots=True)
-class _SecretName:
-    name: str = ""
-
-
-@dataclass(frozen=True, slots=True)
-class _PodSpec:
-    containers: tuple[_Container, ...]
-    init_containers: Annotated[tuple[_Container, ...], Field(alias="initContainers")] = ()
-    volumes: tuple[_Volume, ...] = ()
-    secrets: Annotated[tuple[_SecretName, ...], Field(alias="imagePullSecrets")] = ()
-    node: Annotated[str, Field(alias="nodeName")] = ""
-    selector: Annotated[Mapping[str, str], Field(alias="nodeSelector")] = field(default_factory=dict)
-
-
-@dataclass(frozen=True, slots=True)
-class _ContainerStatus:
-    name: str
-    image_id: Annotated[str, Field(alias="imageID")] = ""
-
-
-@dataclass(frozen=True, slots=True)
-class _PodStatus:
-    phase: str = ""
-    containers: Annotated[tuple[_ContainerStatus, ...], Field(alias="containerStatuses")] = ()
-    init_containers: Annotated[tuple[_ContainerStatus, ...], Field(alias="initContainerStatuses")] = ()
-
-
-@dataclass(frozen=True, slots=True)
-class Pod:
-    """A pod. The names of these public classes appear in the messages about invalid input."""
-
-    metadata: _Metadata
-    spec: _PodSpec
-    status: _PodStatus = _PodStatus()
-
-
-@dataclass(frozen=True, slots=True)
-class _NodeInfo:
-    architecture: Annotated[str, Field(pattern=r"^[a-z0-9]*$")] = ""
-    system: Annotated[str, Field(alias="operatingSystem", pattern=r"^[a-z]*$")] = ""
-
-
-@dataclass(frozen=True, slots=True)
-class _NodeStatus:
-    info: Annotated[_NodeInfo, Field(alias="nodeInfo")] = _NodeInfo()
-
-
-@dataclass(frozen=True, slots=True)
-class Node:
-    """A node."""
-
-    metadata: _Metadata
-    status: _NodeStatus = _NodeStatus()
-
-
-@dataclass(frozen=True, slots=True)
-class Secret:
-    """A Secret of any type."""
-
-    metadata: _Metadata
-    data: Mapping[str, str] = field(default_factory=dict, repr=False)
-
-
 @dataclass(frozen=True, slots=True)
 class _Template:
     """What the pods of one revision of a workload have in common. `architecture` is from the node selector."""
@@ -243,8 +143,8 @@ class _Collector:
             yield from ((Pull(image, platform, credentials, absent), names) for platform in platforms)
 
     def _add_node(self, node: Node) -> None:
-        if (info := node.status.info).architecture:  # A node has none until its kubelet has reported.
-            self._platforms[node.metadata.name] = f"{info.system or 'linux'}/{info.architecture}"
+        if (info := node.status.node_info).architecture:  # A node has none until its kubelet has reported.
+            self._platforms[node.metadata.name] = f"{info.operating_system or 'linux'}/{info.architecture}"
             self._retain(node.metadata.name)
 
     def _add_secret(self, secret: Secret) -> None:
@@ -255,27 +155,24 @@ class _Collector:
     def _add_pod(self, pod: Pod) -> None:
         self._pods += 1
         _limit(self._pods, PODS_MAX, f"{PODS_MAX:,} pods")
-        workload, spec = _workload(pod.metadata), pod.spec
+        workload, spec = _workload(pod), pod.spec
         has_ended = pod.status.phase in ("Succeeded", "Failed") and workload.kind != "CronJob"
         # peerd cannot pull its own image.
         if has_ended or (workload.kind == "DaemonSet" and pod.metadata.labels.get("app") == "peerd"):
             return
-        ids = {one.name: one.image_id for one in (*pod.status.init_containers, *pod.status.containers)}
-        named = [(one.image, one.policy, ids.get(one.name, "")) for one in (*spec.init_containers, *spec.containers)]
-        named += [(one.image.reference, one.image.policy, "") for one in spec.volumes if one.image]
         images = []
-        for text, policy, image_id in named:
+        for text, policy, image_id in _named_images(pod):
             if (image := _image(text)) is None:
                 return  # This pod cannot start, whatever the registry does.
             if policy != "Never":
                 images.append(image)
                 self._add_running(image, _image(image_id.rpartition("://")[2]))
-        secrets = tuple(f"{workload.namespace}/{one.name}" for one in spec.secrets if one.name)
-        template = _Template(workload, tuple(images), secrets, spec.selector.get(_ARCHITECTURE))
+        secrets = tuple(f"{workload.namespace}/{one.name}" for one in spec.image_pull_secrets if one.name)
+        template = _Template(workload, tuple(images), secrets, spec.node_selector.get(_ARCHITECTURE))
         if template not in self._nodes_of:
             self._retain(repr(workload), *map(str, images), *secrets, template.architecture or "")
-        self._nodes_of[template].add(spec.node)
-        self._retain(spec.node)
+        self._nodes_of[template].add(spec.node_name)
+        self._retain(spec.node_name)
 
     def _add_running(self, image: ImageReference, running: ImageReference | None) -> None:
         """Note the digest in a container's status. It may be that of the same image in another repository."""
@@ -308,15 +205,29 @@ def _possible(template: _Template, in_cluster: list[str]) -> list[str]:
     return [one for one in in_cluster if one.startswith("linux/")] or in_cluster
 
 
-def _workload(pod: _Metadata) -> Workload:
+def _workload(pod: Pod) -> Workload:
     """Return a pod's workload. The names of a Deployment and a CronJob follow from those of what they create."""
-    owner = next((one for one in pod.owners if one.controller and one.kind != "Node"), _Owner("Pod", pod.name))
-    revision = f"-{pod.labels.get('pod-template-hash')}"
+    metadata = pod.metadata
+    named = partial(Workload, metadata.namespace)
+    owner = next((one for one in metadata.owner_references if one.controller and one.kind != "Node"), None)
+    if owner is None:
+        return named("Pod", metadata.name)
+    revision = f"-{metadata.labels.get('pod-template-hash')}"
     if owner.kind == "ReplicaSet" and owner.name.endswith(revision):
-        return Workload(pod.namespace, "Deployment", owner.name.removesuffix(revision))
+        return named("Deployment", owner.name.removesuffix(revision))
     if owner.kind == "Job" and (match := _CRON_JOB.fullmatch(owner.name)):
-        return Workload(pod.namespace, "CronJob", match[1])
-    return Workload(pod.namespace, owner.kind, owner.name)
+        return named("CronJob", match[1])
+    return named(owner.kind, owner.name)
+
+
+def _named_images(pod: Pod) -> Iterator[tuple[str, str, str]]:
+    """Yield each image of a pod as it is written, with its pull policy and the image ID in the pod's status."""
+    ids = {one.name: one.image_id for one in (*pod.status.init_container_statuses, *pod.status.container_statuses)}
+    for container in (*pod.spec.init_containers, *pod.spec.containers):
+        yield container.image, container.image_pull_policy, ids.get(container.name, "")
+    for volume in pod.spec.volumes:
+        if volume.image is not None:
+            yield volume.image.reference, volume.image.pull_policy, ""
 
 
 def _image(text: str) -> ImageReference | None:
