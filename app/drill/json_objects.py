@@ -32,7 +32,7 @@ def objects_in(text: TextIO) -> Iterator[Any]:
             is_list |= name == "items"
             if name == "items" and reader.next_character() == "[":
                 yield from (reader.value() for _ in reader.elements("[", "]"))
-            elif name in ("kind", "metadata", "spec", "status", "data"):
+            elif name in ("kind", "metadata", "spec", "status", "type", "data"):
                 fields[name] = reader.value()
             else:
                 reader.value()

@@ -96,4 +96,5 @@ class Secret(_Fields):
     """A Secret of any type."""
 
     metadata: _Metadata
+    type: str = "Opaque"
     data: Annotated[Mapping[str, str], Field(repr=False)] = {}

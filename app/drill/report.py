@@ -132,7 +132,7 @@ def _after_refusal(pull: Pull, secrets: Sequence[str], refused: RegistryVerdict 
     if pull.absent_secrets:
         return (
             f"the pull secret {', '.join(pull.absent_secrets)} is not in the input",
-            "add that Secret to the input, or create it",
+            "add that Secret to the input, or create it with the type kubernetes.io/dockerconfigjson",
         )
     if refused is not None:
         hidden = ", or give peerd a node credential if the image is private" if not secrets else ""

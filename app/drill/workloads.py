@@ -240,12 +240,13 @@ def _image(text: str) -> ImageReference | None:
 def _keyring(secret: Secret) -> Keyring | None:
     """Return the credentials of a pull secret, or None for any other Secret. The kubelet ignores an invalid one too."""
     try:
-        if ".dockerconfigjson" in secret.data:
-            entries = _fields(parsed(b64decode(secret.data[".dockerconfigjson"]))).get("auths")
-        elif ".dockercfg" in secret.data:
-            entries = parsed(b64decode(secret.data[".dockercfg"]))
-        else:
-            return None
+        match secret.type, secret.data:
+            case "kubernetes.io/dockerconfigjson", {".dockerconfigjson": encoded}:
+                entries = _fields(parsed(b64decode(encoded))).get("auths")
+            case "kubernetes.io/dockercfg", {".dockercfg": encoded}:
+                entries = parsed(b64decode(encoded))
+            case _:
+                return None
     except ValueError:
         return ()
     found = ((key, _credential(_fields(one))) for key, one in entries.items()) if isinstance(entries, dict) else ()

@@ -42,4 +42,5 @@ def secret(name: str, registry: str, authorization: str) -> Object:
 
 def secret_with(name: str, key: str, content: object) -> Object:
     data = {key: base64.b64encode(json.dumps(content).encode()).decode()}
-    return {"kind": "Secret", "metadata": {"name": name, "namespace": "default"}, "data": data}
+    metadata = {"name": name, "namespace": "default"}
+    return {"kind": "Secret", "metadata": metadata, "type": f"kubernetes.io/{key.removeprefix('.')}", "data": data}

@@ -184,3 +184,9 @@ def test_pod_has_only_its_own_secrets_of_its_own_namespace() -> None:
     foreign = OBJECTS[2] | {"metadata": {"name": "login", "namespace": "other"}}
     (pull,) = pulls_in(node(), pod("web", APP, "login"), foreign, secret("unused", "reg.test", BOB.basic))
     assert (pull.credentials, pull.absent_secrets) == ((), ("default/login",))
+
+
+@pytest.mark.parametrize("wrong_type", ["Opaque", "kubernetes.io/dockercfg"])
+def test_secret_of_the_wrong_type_is_ignored_as_by_the_kubelet(wrong_type: str) -> None:
+    (pull,) = pulls_in(*OBJECTS[:2], OBJECTS[2] | {"type": wrong_type})
+    assert pull.credentials == ()
