@@ -25,8 +25,11 @@ KEPT_LENGTH_MAX = 32 << 20
 """Limits for the pods of one drill, for the pulls of all workloads, and for the characters of all names and secrets.
 They keep the command within the memory limit of peerd's pod."""
 
-_CRON_JOB = re.compile(r"(.+)-\d{8,}")
-"""The name of a CronJob's Job ends with its scheduled time in minutes."""
+_CRON_JOB = re.compile(r"(?P<name>.+)-(?P<minute>(?:2[6-9]|[3-9]\d)\d{6})")
+"""The name of a CronJob's Job ends with its scheduled time, in minutes since 1970.
+
+That number has been above 26,000,000 since 2019, so a Job that is named after a date, such as 20260301, does not match.
+"""
 
 _ARCHITECTURE = "kubernetes.io/arch"
 
@@ -90,12 +93,18 @@ def inventory_of(objects: Iterable[Any]) -> Inventory:
 
 @dataclass(frozen=True, slots=True)
 class _Template:
-    """What the pods of one revision of a workload have in common. `architecture` is from the node selector."""
+    """What the pods of one revision of a workload have in common.
+
+    Attributes:
+        architecture: from the node selector.
+        minute: when a CronJob has scheduled the pods, and 0 for other workloads.
+    """
 
     workload: Workload
     images: tuple[ImageReference, ...]
     secrets: tuple[str, ...]
     architecture: str | None
+    minute: int
 
 
 class _Collector:
@@ -127,12 +136,17 @@ class _Collector:
             raise BadRequest("the input has pods but no nodes, so their platforms are unknown; get nodes,pods")
         pulls: defaultdict[Workload, dict[Pull, tuple[str, ...]]] = defaultdict(dict)
         in_cluster, count = sorted(set(self._platforms.values())), 0
-        for template, nodes in self._nodes_of.items():
+        for template, nodes in self._current_templates():
             of_pods = sorted({self._platforms[node] for node in nodes if node in self._platforms})
             pulls[template.workload] |= self._pulls(template, of_pods or _possible(template, in_cluster))
             count += len(template.images) * len(of_pods or in_cluster)
             _limit(count, PULLS_MAX, f"{PULLS_MAX:,} images in its workloads")
         return Inventory(pulls, self._running, self._secrets)
+
+    def _current_templates(self) -> Iterator[tuple[_Template, set[str]]]:
+        """Return the templates with their nodes, but not a CronJob's earlier Jobs, whose images may be out of use."""
+        newest = {one.workload: one.minute for one in sorted(self._nodes_of, key=lambda one: one.minute)}
+        return ((one, nodes) for one, nodes in self._nodes_of.items() if one.minute == newest[one.workload])
 
     def _pulls(self, template: _Template, platforms: Iterable[str]) -> Iterator[tuple[Pull, tuple[str, ...]]]:
         present = {name: self._secrets[name] for name in template.secrets if name in self._secrets}
@@ -168,7 +182,7 @@ class _Collector:
                 images.append(image)
                 self._add_running(image, _image(image_id.rpartition("://")[2]))
         secrets = tuple(f"{workload.namespace}/{one.name}" for one in spec.image_pull_secrets if one.name)
-        template = _Template(workload, tuple(images), secrets, spec.node_selector.get(_ARCHITECTURE))
+        template = _Template(workload, tuple(images), secrets, spec.node_selector.get(_ARCHITECTURE), _minute(pod))
         if template not in self._nodes_of:
             self._retain(repr(workload), *map(str, images), *secrets, template.architecture or "")
         self._nodes_of[template].add(spec.node_name)
@@ -216,8 +230,14 @@ def _workload(pod: Pod) -> Workload:
     if owner.kind == "ReplicaSet" and owner.name.endswith(revision):
         return named("Deployment", owner.name.removesuffix(revision))
     if owner.kind == "Job" and (match := _CRON_JOB.fullmatch(owner.name)):
-        return named("CronJob", match[1])
+        return named("CronJob", match["name"])
     return named(owner.kind, owner.name)
+
+
+def _minute(pod: Pod) -> int:
+    """Return the minute for which a CronJob has scheduled a pod, or 0 for any other pod."""
+    jobs = (_CRON_JOB.fullmatch(one.name) for one in pod.metadata.owner_references if one.kind == "Job")
+    return max((int(job["minute"]) for job in jobs if job), default=0)
 
 
 def _named_images(pod: Pod) -> Iterator[tuple[str, str, str]]:

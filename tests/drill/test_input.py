@@ -112,6 +112,8 @@ def test_list_is_not_held_in_memory() -> None:
         (owned(pod("a", APP), "ReplicaSet", "web-5d8f"), ("ReplicaSet", "web-5d8f")),
         (owned(pod("a", APP), "Job", "backup-29123456") | {"status": {"phase": "Succeeded"}}, ("CronJob", "backup")),
         (owned(pod("a", APP), "Job", "migrate-2"), ("Job", "migrate-2")),
+        (owned(pod("a", APP), "Job", "migrate-20260301"), ("Job", "migrate-20260301")),
+        (owned(pod("a", APP), "Job", "migrate-1772366400"), ("Job", "migrate-1772366400")),
         (owned(pod("etcd-node-1", APP), "Node", "node-1"), ("Pod", "etcd-node-1")),
         (owned(pod("a", APP), "Job", "migrate-2") | {"status": {"phase": "Succeeded"}}, None),
         (owned(pod("a", APP), "DaemonSet", "peerd", app="peerd"), None),
@@ -120,6 +122,13 @@ def test_list_is_not_held_in_memory() -> None:
 )
 def test_workload_of_a_pod(one: Object, workload: tuple[str, str] | None) -> None:
     assert list(read(printed(node(), one)).pulls) == ([Workload("default", *workload)] if workload else [])
+
+
+@pytest.mark.parametrize("order", [1, -1])
+def test_cron_job_needs_only_the_image_of_its_newest_job(order: int) -> None:
+    failed = owned(pod("a", "reg.test/retired:v0"), "Job", "backup-29000000") | {"status": {"phase": "Failed"}}
+    newest = owned(pod("b", APP), "Job", "backup-29123456") | {"status": {"phase": "Succeeded"}}
+    assert [str(one.image) for one in pulls_in(node(), *[failed, newest][::order])] == [APP]
 
 
 def test_all_images_that_the_kubelet_pulls_count() -> None:
