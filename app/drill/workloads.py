@@ -223,9 +223,11 @@ def _workload(pod: Pod) -> Workload:
     """Return a pod's workload. The names of a Deployment and a CronJob follow from those of what they create."""
     metadata = pod.metadata
     named = partial(Workload, metadata.namespace)
-    owner = next((one for one in metadata.owner_references if one.controller and one.kind != "Node"), None)
+    owner = next((one for one in metadata.owner_references if one.controller), None)
     if owner is None:
         return named("Pod", metadata.name)
+    if owner.kind == "Node":  # The kubelet appends its node's name.
+        return named("StaticPod", metadata.name.removesuffix(f"-{owner.name}"))
     revision = f"-{metadata.labels.get('pod-template-hash')}"
     if owner.kind == "ReplicaSet" and owner.name.endswith(revision):
         return named("Deployment", owner.name.removesuffix(revision))

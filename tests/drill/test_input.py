@@ -114,7 +114,7 @@ def test_list_is_not_held_in_memory() -> None:
         (owned(pod("a", APP), "Job", "migrate-2"), ("Job", "migrate-2")),
         (owned(pod("a", APP), "Job", "migrate-20260301"), ("Job", "migrate-20260301")),
         (owned(pod("a", APP), "Job", "migrate-1772366400"), ("Job", "migrate-1772366400")),
-        (owned(pod("etcd-node-1", APP), "Node", "node-1"), ("Pod", "etcd-node-1")),
+        (owned(pod("etcd-node-1", APP), "Node", "node-1"), ("StaticPod", "etcd")),
         (owned(pod("a", APP), "Job", "migrate-2") | {"status": {"phase": "Succeeded"}}, None),
         (owned(pod("a", APP), "DaemonSet", "peerd", app="peerd"), None),
         (pod("typo", "app::1"), None),
