@@ -31,6 +31,9 @@ _CRON_JOB = re.compile(r"(?P<name>.+)-(?P<minute>(?:2[6-9]|[3-9]\d)\d{6})")
 That number has been above 26,000,000 since 2019, so a Job that is named after a date, such as 20260301, does not match.
 """
 
+_OWN_APPS = ("peerd", "peerd-startup-taint")
+"""The `app` labels of the chart's pods. They run peerd's image, which a new node must already have."""
+
 _ARCHITECTURE = "kubernetes.io/arch"
 
 Keyring = tuple[tuple[str, Credential], ...]
@@ -171,8 +174,7 @@ class _Collector:
         _limit(self._pods, PODS_MAX, f"{PODS_MAX:,} pods")
         workload, spec = _workload(pod), pod.spec
         has_ended = pod.status.phase in ("Succeeded", "Failed") and workload.kind != "CronJob"
-        # peerd cannot pull its own image.
-        if has_ended or (workload.kind == "DaemonSet" and pod.metadata.labels.get("app") == "peerd"):
+        if has_ended or pod.metadata.labels.get("app") in _OWN_APPS:
             return
         images = []
         for text, policy, image_id in _named_images(pod):
@@ -181,6 +183,8 @@ class _Collector:
             if policy != "Never":
                 images.append(image)
                 self._add_running(image, _image(image_id.rpartition("://")[2]))
+        if not images:
+            return
         secrets = tuple(f"{workload.namespace}/{one.name}" for one in spec.image_pull_secrets if one.name)
         template = _Template(workload, tuple(images), secrets, spec.node_selector.get(_ARCHITECTURE), _minute(pod))
         if template not in self._nodes_of:

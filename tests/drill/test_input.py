@@ -117,6 +117,8 @@ def test_list_is_not_held_in_memory() -> None:
         (owned(pod("etcd-node-1", APP), "Node", "node-1"), ("StaticPod", "etcd")),
         (owned(pod("a", APP), "Job", "migrate-2") | {"status": {"phase": "Succeeded"}}, None),
         (owned(pod("a", APP), "DaemonSet", "peerd", app="peerd"), None),
+        (owned(pod("a", APP), "ReplicaSet", "peerd-taint-5d8f", app="peerd-startup-taint"), None),
+        (pod("local", APP, containers=[{"name": "app", "image": APP, "imagePullPolicy": "Never"}]), None),
         (pod("typo", "app::1"), None),
     ],
 )
@@ -134,7 +136,9 @@ def test_cron_job_needs_only_the_image_of_its_newest_job(order: int) -> None:
 def test_all_images_that_the_kubelet_pulls_count() -> None:
     init = [{"name": "a", "image": "busybox"}, {"name": "b", "image": "local:1", "imagePullPolicy": "Never"}]
     volumes = [{"name": "c", "image": {"reference": "reg.test/model:2"}}, {"name": "d", "emptyDir": {}}]
-    images = [str(one.image) for one in pulls_in(node(), pod("web", APP, initContainers=init, volumes=volumes))]
+    debuggers = [{"name": "debugger", "image": "reg.test/shell:1"}]
+    web = pod("web", APP, initContainers=init, volumes=volumes, ephemeralContainers=debuggers)
+    images = [str(one.image) for one in pulls_in(node(), web)]
     assert images == ["docker.io/library/busybox:latest", APP, "reg.test/model:2"]
 
 
