@@ -7,6 +7,7 @@ would take several times as much memory if it were parsed at once. So its items 
 import json
 import re
 from collections.abc import Iterator
+from io import BufferedReader, TextIOWrapper
 from typing import Any, NoReturn, TextIO
 
 from app.errors import BadRequest
@@ -15,15 +16,17 @@ OBJECT_LENGTH_MAX = 8 << 20
 """The most characters of one object. Kubernetes stores at most 1.5 MiB, to which kubectl adds indentation."""
 
 _READ_LENGTH = 1 << 18
-_SPACE = re.compile(r"[ \t\r\n]*")
+_SPACE = re.compile(r"[ \t\r\n\ufeff]*")
+"""White space, and the byte order mark with which each of several joined files may begin."""
 
 
-def objects_in(text: TextIO) -> Iterator[Any]:
-    """Yield each item of the lists in `text`, and each object outside a list.
+def objects_in(stream: BufferedReader) -> Iterator[Any]:
+    """Yield each item of the lists in `stream`, and each object outside a list.
 
     Raises BadRequest if the text is not such JSON. The message never quotes the text, which contains secrets.
     """
-    reader = _Reader(text)
+    # PowerShell saves output as UTF-16, or in a code page. The fields that a drill reads are ASCII.
+    reader = _Reader(TextIOWrapper(stream, json.detect_encoding(stream.peek()), errors="replace"))
     while reader.next_character():
         fields, is_list = {}, False
         for _ in reader.elements("{", "}"):
@@ -96,10 +99,7 @@ class _Reader:
                 f"the input's object at line {self._line} is not valid JSON, or has more than"
                 f" {OBJECT_LENGTH_MAX >> 20} MiB"
             )
-        try:
-            more = self._text.read(max(_READ_LENGTH, unread))
-        except UnicodeError:
-            raise BadRequest("the input is not UTF-8; pipe kubectl's output into this command unchanged") from None
+        more = self._text.read(max(_READ_LENGTH, unread))
         if more:
             self._lines_before = self._line - 1
             self._buffer, self._position = self._buffer[self._position :] + more, 0

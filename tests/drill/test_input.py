@@ -22,8 +22,12 @@ ALICE, BOB = Credential("alice", "s3cret"), Credential("bob", "other")
 OBJECTS = node(), pod("web", APP, "login"), secret("login", "reg.test", ALICE.basic)
 
 
+def stream_of(data: bytes) -> io.BufferedReader:
+    return io.BufferedReader(io.BytesIO(data))
+
+
 def read(text: str) -> Inventory:
-    return inventory_of(objects_in(io.StringIO(text)))
+    return inventory_of(objects_in(stream_of(text.encode())))
 
 
 def pulls_in(*objects: Object) -> list[workloads.Pull]:
@@ -45,6 +49,13 @@ def test_forms_of_input(text: str, read_length: int, monkeypatch: pytest.MonkeyP
     monkeypatch.setattr(json_objects, "_READ_LENGTH", read_length)
     pull = workloads.Pull(ImageReference.parse(APP), "linux/amd64", (ALICE,), ())
     assert read(text).pulls == {Workload("default", "Pod", "web"): {pull: ("default/login",)}}
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "cp1252"])
+def test_files_that_windows_has_saved_and_joined(encoding: str) -> None:
+    lists = (printed(one | {"remark": "?"}).replace("?", "Zoë").replace("\n", "\r\n") for one in OBJECTS)
+    joined = b"".join(one.encode(encoding) for one in lists)
+    assert inventory_of(objects_in(stream_of(joined))) == read(printed(*OBJECTS))
 
 
 def test_no_beginning_of_a_list_passes_for_the_list() -> None:
@@ -96,7 +107,7 @@ def test_list_is_not_held_in_memory() -> None:
         for number in range(1000):
             yield owned(pod(f"web-{number}", APP, unused="x" * 20_000), "DaemonSet", "web")
 
-    stream = io.TextIOWrapper(io.BytesIO(printed(node(), *replicas()).encode()))
+    stream = stream_of(printed(node(), *replicas()).encode())
     tracemalloc.start()
     try:
         assert len(inventory_of(objects_in(stream)).pulls) == 1

@@ -1,10 +1,11 @@
 """`peerd drill`: says which workloads would start on a new node during a registry outage."""
 
-import io
 import sys
 import time
 from collections import defaultdict
 from collections.abc import Iterator
+from io import BufferedReader
+from typing import cast
 
 import click
 
@@ -46,7 +47,7 @@ def command(*, node: NodeClient, key: bytes | None, fetch: bool, as_json: bool) 
     if sys.stdin.isatty():
         raise BadRequest(_NO_INPUT)
     recognise(node)
-    inventory = inventory_of(objects_in(io.TextIOWrapper(sys.stdin.buffer, encoding="utf-8-sig")))
+    inventory = inventory_of(objects_in(cast("BufferedReader", sys.stdin.buffer)))
     if not (inventory.pulls or inventory.secrets):
         raise BadRequest(f"{_NO_INPUT}, and give `kubectl exec` the option -i")
     report = report_of(inventory, Drill(node, key, fetch, _Progress().show).run(inventory))
