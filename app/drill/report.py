@@ -95,7 +95,7 @@ def report_of(inventory: Inventory, results: Results) -> Report:
     return Report(
         workloads,
         list(_denied_secrets(inventory, results)),
-        [*_unanswered(results), *results.remarks],
+        [*_unanswered(results), *_untried(inventory, results), *results.remarks],
         sum(one.fetched_bytes for one in results.verdicts.values()),
     )
 
@@ -120,6 +120,8 @@ def _advice(
     by_outcome = {one.outcome: one for one in verdicts}
     if (accepted := by_outcome.get("accepted")) is not None and accepted.error is not None:
         return f"{gap}, and their download has failed: {accepted.error}", f"remove that cause, and {_FETCH}"
+    if result.obstacle == "missing_layers" and any(one.fetched_bytes for one in verdicts):
+        return "the cache has already evicted layers that the drill has downloaded", _KEEP
     if any(one.error is None and one.outcome != "unanswered" for one in verdicts):
         return gap, _FETCH if result.obstacle == "missing_layers" else "pull the image once on any node"
     if "unanswered" in by_outcome:
@@ -156,6 +158,19 @@ def _denied_secrets(inventory: Inventory, results: Results) -> Iterator[DeniedSe
         places = {place for entry in keyring for image, place in denials[entry[1]] if credentials_for(image, [entry])}
         if places:
             yield DeniedSecret(name, sorted(places))
+
+
+def _untried(inventory: Inventory, results: Results) -> Iterator[str]:
+    """Yield a remark for each secret that no check has used, if the input has only secrets, as for a revocation."""
+    if inventory.pulls:
+        return
+    tried = {check.credential for check in results.verdicts}
+    for name, keyring in sorted(inventory.secrets.items()):
+        if tried.isdisjoint(credential for _, credential in keyring):
+            yield (
+                f"{name} was not tried, because peerd can name no repository in which it is still authorized."
+                " To try it anyway, add the nodes and a pod that uses it to the input."
+            )
 
 
 def _unanswered(results: Results) -> Iterator[str]:

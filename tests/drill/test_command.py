@@ -73,6 +73,21 @@ def test_rotated_secret_is_covered_without_following_the_moved_tag(cluster: Clus
     assert b"rotated" not in written.replace(bytes(cluster.folder), b"")
 
 
+def test_no_secret_is_in_a_debug_log_or_in_the_output(tmp_path: Path) -> None:
+    """The password is as long as a cloud login's."""
+    password = "s3cret" * 700
+    valid, wrong = basic("alice", password), basic("bob", password)
+    with running_cluster(tmp_path, "--log-level", "debug") as cluster:
+        cluster.push("app", valid)
+        pods = pod("valid", name("app"), "valid"), pod("wrong", name("app"), "wrong")
+        ran = cluster.command(printed(node(), *pods, login(valid, "valid"), login(wrong, "wrong")), "--fetch")
+    assert ran.stdout.startswith("1 of 2 workloads would start")
+    written = b"".join(path.read_bytes() for path in tmp_path.rglob("*") if path.is_file())
+    assert b"/api/v1/drill/check" in written
+    for text in ("s3cret", valid.split()[1][:40], wrong.split()[1][:40]):
+        assert text.encode() not in written + (ran.stdout + ran.stderr).encode()
+
+
 def test_verdict_is_about_the_newest_image_of_the_tag(cluster: Cluster) -> None:
     objects = pod("web", name("app"), "login", runs=cluster.run("app", ALICE)), login(ALICE)
     newer = cluster.push("app", ALICE, version=2)
@@ -121,6 +136,16 @@ def test_secret_alone_revokes_it_in_all_repositories(cluster: Cluster, is_harbor
     assert cluster.drill(login(ALICE))["denied_secrets"] == [{"secret": "default/login", "denied_in": denied_in}]
     assert not any(cluster.in_outage(repository, ALICE) for repository in repositories)
     assert cluster.in_outage("other", BOB)
+
+
+def test_secret_that_was_not_tried_is_not_called_valid(cluster: Cluster) -> None:
+    digest = cluster.run("app", ALICE)  # No containerd has it, so no list has its name.
+    del cluster.registry.rights[ALICE]
+    assert "default/login was not tried" in cluster.command(printed(login(ALICE))).stdout
+    assert cluster.in_outage("app", ALICE)
+    report = cluster.drill(pod("web", name("app"), "login", runs=digest), login(ALICE), login(BOB, "unused"))
+    assert report["remarks"] == []
+    assert cluster.in_outage("app", ALICE) is None
 
 
 def test_registry_gets_few_requests(cluster: Cluster) -> None:
