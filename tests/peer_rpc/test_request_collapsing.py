@@ -2,15 +2,16 @@
 
 import asyncio
 import json
-from collections.abc import Callable
+from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
 from typing import cast
-from unittest.mock import Mock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 from pydantic import ValidationError
 
+from app.access.rules.facts import PUBLIC, Contains, Outcome, Verdict
 from app.cache.chunk_cache import ChunkCache
 from app.cache.layout import Meta
 from app.cache.small_content import store
@@ -19,65 +20,57 @@ from app.content.digest import Digest
 from app.content.key import ContentKey
 from app.content.location import BlobInRegistry, ManifestInRegistry
 from app.content.requester import Requester
-from app.errors import BadRequest, SourceUnavailable
+from app.errors import BadRequest
 from app.peer_rpc import request_collapsing
-from app.peer_rpc.documents import PartQuestion, location_fields
-from app.peer_rpc.request_collapsing import CollapsingRoutes, PeerCollapser
+from app.peer_rpc.documents import Document, PartQuestion, location_fields
+from app.peer_rpc.request_collapsing import CollapsingRoutes
 from app.resolver.manifests import FoundManifest
 from app.resolver.manifests import Manifests as RealManifests
-from app.swarm.client.peer_client import Declined, PeerClient
-from app.swarm.policy.delays import Delays
-from app.swarm.policy.owners import LiveMembers, Rendezvous, chunk_hash
+from app.swarm.client.peer_client import Declined
 from app.swarm.policy.replies import Reply, ReplyKind
 from app.upstream.lookup_progress import LookupProgress, follow
-from peerd_gossip import Member
+from tests.peer_rpc.peers import AskingNode, PeerRequest, Respond, fail, last_owner_first, sending, served_by
 from tests.support.virtual_time import in_virtual_time
-from tests.swarm.members import new_ranking
+from tests.swarm.members import Gossip
 
 MANIFEST = ManifestInRegistry("reg.test", "team/app", Digest.of(b""), tag="v1", requester=Requester.NODE)
-MEMBERS = Rendezvous(Member(f"node-{number}", 1, "127.0.0.1:1", "127.0.0.1:2") for number in range(8))
-ORDER = MEMBERS.order(chunk_hash(str(MANIFEST.reference), 0), zone=None, first=8)
+LAYER = BlobInRegistry("reg.test", "team/app", Digest.of(b""), requester=Requester.NODE)
+NODES = last_owner_first(8, str(Digest.of(b"")))
+OWNER = NODES[1]
 
 
-class Members:
-    """Each node answers with its letter, or not at all if that is `-`."""
-
-    def __init__(self, letters: str) -> None:
-        self._letters = dict(zip((member.name for member in ORDER), letters, strict=False))
-        self.asked = 0
-        self.delays = Delays(float)
-
-    async def call(
-        self, member: Member, _path: str, read: Callable[[bytes], object], _question: bytes, **_: bool
-    ) -> object:
-        self.asked += 1
-        letter = self._letters[member.name]
-        if letter == "-":
-            raise SourceUnavailable("its upstream does not respond")
-        return read(letter.encode())
+def node_whose_peers(respond: Respond) -> AskingNode:
+    return AskingNode(Gossip(NODES), respond)
 
 
 @pytest.mark.parametrize(("delay", "asked"), [(0.1, 1), (2.0, 0)])
 async def test_overloaded_nodes_are_asked_only_for_manifests(delay: float, asked: int) -> None:
-    members = Members("a" * 8)
+    node = node_whose_peers(sending(Document()))
     for _ in range(8):
-        members.delays.add(delay)
-    names = PeerCollapser(lambda: LiveMembers(ORDER[7], MEMBERS), cast("PeerClient", members), new_ranking())
-    await names.public_facts(MANIFEST)
-    assert members.asked == asked
-    await names.manifest(MANIFEST)
-    await names.public_facts(
-        BlobInRegistry(MANIFEST.registry, MANIFEST.repository, Digest.of(b"layer"), requester=MANIFEST.requester)
-    )
-    assert members.asked == asked + 2
+        node.client.delays.add(delay)
+    await node.collapser.public_facts(MANIFEST)
+    assert len(node.client.asked) == asked
+    await node.collapser.manifest(MANIFEST)
+    await node.collapser.public_facts(LAYER)
+    assert len(node.client.asked) == asked + 2
+
+
+@pytest.mark.parametrize("location", [MANIFEST, LAYER], ids=["manifest", "layer"])
+async def test_owner_says_whether_a_digest_is_public(location: BlobInRegistry | ManifestInRegistry) -> None:
+    facts = [Verdict(PUBLIC, Outcome.ALLOWED, 1), Contains("content", PUBLIC, 2, 1000, "host")]
+    access = Mock(public_facts=AsyncMock(return_value=facts))
+    node = node_whose_peers(served_by(CollapsingRoutes(float, Mock(), access, Mock()).routes))
+    found = await node.collapser.public_facts(location)
+    assert [replace(one, date=0) for one in found] == [replace(one, date=0) for one in facts]
+    assert node.client.asked == [OWNER]
+    access.public_facts.assert_awaited_once_with(location, alone=False)
 
 
 async def test_the_next_owner_is_asked_for_manifests_while_the_first_is_silent() -> None:
-    members = Members("-" * 8)
-    names = PeerCollapser(lambda: LiveMembers(ORDER[7], MEMBERS), cast("PeerClient", members), new_ranking())
+    node = node_whose_peers(fail)
     for failed in (1, 2):
-        assert await names.manifest(MANIFEST) is None
-        assert members.asked == len(names.ranking.skipped("names")) == failed, "another node each time"
+        assert await node.collapser.manifest(MANIFEST) is None
+        assert len(node.client.asked) == len(node.ranking.skipped("names")) == failed, "another node each time"
 
 
 @in_virtual_time
@@ -92,18 +85,15 @@ async def test_a_owner_that_waited_too_long_for_upstream_is_polled_less_for_a_wh
     monkeypatch.setattr(request_collapsing, "time", SimpleNamespace(monotonic=lambda: now))
     monkeypatch.setattr(asyncio.get_running_loop(), "time", lambda: now)
 
-    class Waiting:
-        delays = Delays(float)
+    async def wait_for_upstream(_request: PeerRequest) -> bytes:
+        nonlocal asked, now
+        asked += 1
+        if asked > answers_after:
+            return b"type\nmanifest"
+        now += request_collapsing.ASK_AGAIN_SECONDS
+        raise Declined(Reply(ReplyKind.COMING))
 
-        async def call(self, _member: Member, _path: str, _read: object, _question: bytes, **_: bool) -> bytes:
-            nonlocal asked, now
-            asked += 1
-            if asked > answers_after:
-                return b"type\nmanifest"
-            now += request_collapsing.ASK_AGAIN_SECONDS
-            raise Declined(Reply(ReplyKind.COMING))
-
-    names = PeerCollapser(lambda: LiveMembers(ORDER[7], MEMBERS), cast("PeerClient", Waiting()), new_ranking())
+    names = node_whose_peers(wait_for_upstream).collapser
     follow(progress := LookupProgress(lambda: now))
     for began, times in ((0.0, 4), (10.0, 2), (30.0, 2), (35.0, 4)):
         now, asked = began, 0
@@ -130,21 +120,13 @@ async def test_manifests_that_only_other_nodes_read_stay_in_the_cache(tmp_path: 
 
         now += 1
         routes = CollapsingRoutes(cache.clock, cast("RealManifests", Manifests()), Mock(), Mock())
-        question = PartQuestion(**location_fields(MANIFEST), hops=0)
-        assert await routes._manifest(question) == b"type\n" + data
+        assert await node_whose_peers(served_by(routes.routes)).collapser.manifest(MANIFEST) == (data, "type")
         cache.evictor.quota = 5000
         cache.make_room(0)
         assert [entry.present for entry in entries] == [1, 0]
 
 
-@pytest.mark.parametrize(
-    "location",
-    [
-        MANIFEST,
-        BlobInRegistry("reg.test", "team/app", Digest.of(b""), requester=Requester.NODE),
-    ],
-    ids=str,
-)
+@pytest.mark.parametrize("location", [MANIFEST, LAYER], ids=["manifest", "layer"])
 def test_a_location_survives_encoding(location: BlobInRegistry | ManifestInRegistry) -> None:
     fields = location_fields(location)
     decoded = PartQuestion.model_validate_json(json.dumps({**fields, "hops": 1, "unknown": 1})).location()
@@ -165,24 +147,20 @@ def test_an_invalid_question_is_refused(text: str) -> None:
 @in_virtual_time
 async def test_the_wait_for_an_overloaded_owner_is_limited(usual_delay: float, waited: int) -> None:
     clock = asyncio.get_running_loop().time
-    client = SimpleNamespace(delays=Delays(clock), call=lambda *_, **_options: asyncio.Event().wait())
-    client.delays.add(usual_delay)
-    names, began = (
-        PeerCollapser(lambda: LiveMembers(ORDER[7], MEMBERS), cast("PeerClient", client), new_ranking()),
-        clock(),
-    )
-    assert await names.manifest(MANIFEST) is None
+    node = node_whose_peers(lambda _request: asyncio.Event().wait())
+    node.client.delays.add(usual_delay)
+    began = clock()
+    assert await node.collapser.manifest(MANIFEST) is None
     assert clock() - began == pytest.approx(waited)
-    assert not names.ranking.skipped("names"), "it stays the home"
+    assert not node.ranking.skipped("names"), "it stays the home"
 
 
 @in_virtual_time
 async def test_a_silent_node_loses_only_its_names_and_only_until_it_rejoins() -> None:
     """In a crowd it may only be slow, and its chunks would then come from upstream again."""
-    ranking = new_ranking()
-    await PeerCollapser(lambda: LiveMembers(ORDER[7], MEMBERS), cast("PeerClient", Members("-aaa")), ranking).manifest(
-        MANIFEST
-    )
-    assert (ranking.skipped("names"), ranking.skipped("schedule"), ranking.failing()) == ({ORDER[0].name}, set(), set())
-    ranking.rejoined(ORDER[0])
+    node = node_whose_peers(fail)
+    await node.collapser.manifest(MANIFEST)
+    ranking = node.ranking
+    assert (ranking.skipped("names"), ranking.skipped("schedule"), ranking.failing()) == ({OWNER.name}, set(), set())
+    ranking.rejoined(OWNER)
     assert not ranking.skipped("names")

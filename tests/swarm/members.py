@@ -2,6 +2,7 @@
 
 import asyncio
 import random
+from collections.abc import Mapping
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 
@@ -14,7 +15,7 @@ from app.server.certificates import Certificates
 from app.swarm.client import ChunkRequest, PeerClient
 from app.swarm.client.peer_client import ProgressSink
 from app.swarm.policy import Ranking
-from peerd_gossip import Member, MemberState
+from peerd_gossip import Member, MemberState, key_hash
 
 TAG = ManifestInRegistry("reg.test", "team/app", "v1", requester=Requester.NODE)
 NAME = Name.of_tag("reg.test", "team/app", "v1")
@@ -55,16 +56,23 @@ def get_chunk(client: PeerClient, member: Member, chunk: ByteRange, sink: Buffer
 
 
 class Gossip:
-    """All nodes are alive, and all except this one have everything."""
+    """All nodes are alive, and this one is the first. `advertised` has the holders of each key.
 
-    def __init__(self, nodes: list[Member]) -> None:
+    By default, all other nodes have everything.
+    """
+
+    def __init__(self, nodes: list[Member], advertised: Mapping[str, list[Member]] | None = None) -> None:
         self.me, *self._others = nodes
+        self._holders = None if advertised is None else {key_hash(key): some for key, some in advertised.items()}
 
-    def members(self) -> list[tuple[Member, MemberState]]:
+    def members(self) -> list[tuple[Member, MemberState, key_hash]]:
         return [(one, MemberState.ALIVE) for one in (self.me, *self._others)]
 
-    def holders(self, _key: int) -> list[Member]:
-        return self._others
+    def holders(self, key: int) -> list[Member]:
+        return self._others if self._holders is None else self._holders.get(key, [])
+
+    def follow_holders(self, _on_change: object) -> None:
+        """The holders never change."""
 
     def member(self, name: str) -> Member | None:
         return next((one for one in (self.me, *self._others) if one.name == name), None)
