@@ -22,6 +22,7 @@ from app.containerd.store import ContainerdStore, SharedBlobs
 from app.doctor.dns import WatchedDns
 from app.doctor.health import Health
 from app.doctor.helm_advice import HelmRelease
+from app.doctor.registries import UnreachableRegistries
 from app.hub.hub import open_hubs
 from app.keep.build import Keeping
 from app.keep.keep_list.watch import ReadLabels, read_goals
@@ -56,8 +57,10 @@ from app.swarm.advertiser import Advertiser
 from app.swarm.client import PeerClient
 from app.swarm.first_requests import FirstRequests
 from app.swarm.joining import joined, membership_of
-from app.upstream import UpstreamSource, upstream_config
+from app.upstream.config import upstream_config
 from app.upstream.policy import dns
+from app.upstream.policy.url import Resolve
+from app.upstream.source import UpstreamSource
 from peerd_gossip import Gossip
 
 log = logging.getLogger("peerd")
@@ -246,12 +249,13 @@ async def _build(
         gossip=gossip,
         cache=cache,
         dns=base.dns,
+        registries=UnreachableRegistries(
+            upstream.hosts, lambda one: upstream.registries.is_trusted(one) and not settings.air_gapped
+        ),
         metrics=metrics,
         disk=threads.disk,
     )
     health.follow_providers(upstream.providers.faults)
-    if not settings.air_gapped:
-        upstream.follow_results(health.registries.note_result)
     pulls = Pulls(store, metrics, is_first_run=base.is_first_run)
     pulls.follow(health.pulled)
     pulls.follow_starvation(client.delays.starved)
@@ -405,7 +409,7 @@ async def opened_upstream(
     executor: Executor,
     *,
     on_refused: Callable[[str], None],
-    resolve: dns.Resolve = dns.resolve,
+    resolve: Resolve = dns.resolve,
 ) -> AsyncIterator[UpstreamSource]:
     """Open the upstream source for this block; arguments as for `UpstreamSource.open`.
 

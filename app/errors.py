@@ -291,6 +291,13 @@ def anew(error: PeerdError) -> PeerdError:
     return copy
 
 
+def os_error_of(error: BaseException | None) -> OSError | None:
+    """Return the connection error or timeout that has caused an error, or None."""
+    while error is not None and not isinstance(error, OSError):
+        error = error.__cause__
+    return error
+
+
 def without_frames[Error: BaseException](error: Error) -> Error:
     """Remove the traceback and the causes from an error that will be stored, and return the error.
 

@@ -5,7 +5,7 @@ from collections.abc import Callable
 from dataclasses import replace
 from functools import partial
 
-from app.access.background.dry_run import DryRun, EndlessOutage, OfflineAuthorizer, OnNewNode
+from app.access.background.dry_run import DryRun, EndlessOutage
 from app.access.background.node_login import NodeLogin
 from app.access.background.public_images import PublicImages
 from app.access.background.readiness import CheckedCopy, ClientRole, DryRunClient, ReadinessCheck
@@ -31,7 +31,7 @@ from app.observability.content_labels import Labels
 from app.observability.metrics import Metrics
 from app.resolver.build import Core
 from app.settings import Settings
-from app.upstream import UpstreamSource
+from app.upstream.source import UpstreamSource
 
 
 class AccessControl:
@@ -72,7 +72,7 @@ class AccessControl:
             store.images,
             kept,
             repositories,
-            is_listed=upstream.is_trusted,
+            is_listed=upstream.registries.is_trusted,
             knows_images=store.knows_images,
             listener=listener,
         )
@@ -98,10 +98,10 @@ class AccessControl:
         self._new_access = partial(ContentAccess, upstream=upstream, labels=self.labels, repositories=repositories)
         self._new_outages = partial(
             OutageDetector,
+            upstream.hosts,
             upstream.probe,
             tasks=tasks,
             ttl_seconds=min(settings.name_seconds, settings.verdict_seconds),
-            clock=time.monotonic,
             verdict_seconds=settings.verdict_seconds,
             peer_delay=peer_delay,
         )
@@ -116,8 +116,7 @@ class AccessControl:
         if mode is Mode.UPSTREAM:
             own_policy = configured(POLICIES[Mode.AUTO])
             self.own_access = self._access_with(own_policy, CheckCache(time.monotonic), self.access.outages)
-        # Pods get their own outage detector. A host may be down only for pods, for example if it requires a client
-        # certificate.
+        # Pods get their own outage detector, so that they cannot use up its limits.
         self.pod_access = (
             self._access_with(policy.for_pods(), check_cache, self._new_outages()) if settings.pod_hosts else None
         )
@@ -143,11 +142,7 @@ class AccessControl:
         """See `DryRunClients`."""
         core = self._core.knowing_only(copy.names)
         policy = role.policy(self.own_access.authorizer.policy)
-        common = policy, self.facts, CheckCache(time.monotonic), self._kept, self._metrics, 0.0
-        dry_run = DryRun(*common, is_online=copy.is_online)
-        access = self._new_access(
-            OfflineAuthorizer(*common, EndlessOutage(), dry_run), core.blob_finder, core.manifests
-        )
+        access, dry_run = self._in_outage(partial(DryRun, is_online=copy.is_online), policy, self.facts, core)
         return DryRunClient(access, role.authorization, core), dry_run
 
     def online(self, role: ClientRole) -> DryRunClient:
@@ -156,14 +151,18 @@ class AccessControl:
         access = self._access_with(role.policy(own.policy), own.check_cache, self._new_outages())
         return DryRunClient(access, role.authorization)
 
-    def on_new_node(self) -> tuple[ContentAccess, OnNewNode]:
-        """Return the `access` of a new node during an outage, and the object that decides its requests."""
+    def on_new_node[F: Fallbacks](self, new_fallbacks: Callable[..., F]) -> tuple[ContentAccess, F]:
+        """Return the `access` of a new node during an outage, and the `Fallbacks` that decide its requests."""
         own, core = self.facts, self._core
         # It knows neither this node's previous password, nor which copies this node has recently found.
         facts = ClusterFacts(own.local, own.peers, own.replication, self._kept, core.blob_finder.fingerprints)
-        common = self.access.authorizer.policy, facts, CheckCache(time.monotonic), self._kept, self._metrics, 0.0
-        fallbacks = OnNewNode(*common)
-        authorizer = Authorizer(*common, EndlessOutage(), fallbacks)
+        return self._in_outage(new_fallbacks, self.access.authorizer.policy, facts, core)
+
+    def _in_outage[F: Fallbacks](
+        self, new_fallbacks: Callable[..., F], policy: AccessPolicy, facts: ClusterFacts, core: Core
+    ) -> tuple[ContentAccess, F]:
+        common = policy, facts, CheckCache(time.monotonic), self._kept, self._metrics, 0.0
+        authorizer = Authorizer(*common, EndlessOutage(), fallbacks := new_fallbacks(*common))
         return self._new_access(authorizer, core.blob_finder, core.manifests), fallbacks
 
     def _access_with(self, policy: AccessPolicy, check_cache: CheckCache, outages: OutageDetector) -> ContentAccess:

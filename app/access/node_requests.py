@@ -8,7 +8,7 @@ from dataclasses import replace
 
 from app.content.location import InRegistry
 from app.errors import UpstreamBlocked, UpstreamDenied
-from app.upstream import UpstreamSource
+from app.upstream.source import UpstreamSource
 
 
 async def send_for_node[At: InRegistry, T](
@@ -19,7 +19,11 @@ async def send_for_node[At: InRegistry, T](
     The node credential comes first because registries limit anonymous downloads more, even of public images. But such
     an image must not fail because that credential has expired.
     """
-    if location.authorization is not None or location.as_node or await upstream.node_secret(location) is None:
+    if (
+        location.authorization is not None
+        or location.as_node
+        or await upstream.registries.node_secret(location) is None
+    ):
         return await send(location)
     try:
         return await send(replace(location, as_node=True))

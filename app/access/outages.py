@@ -5,7 +5,7 @@ a probe: a second request, without a credential. The fallback is served if the p
 lookup fails or reaches its time limit. The lookup then continues in the background, so that the next client can use its
 result. A lookup without a fallback is cancelled when its client disconnects.
 
-One record for each host, `_HostHealth`, saves later requests from waiting as long again. A client can delay the
+The host's record (`app.upstream.hosts`) saves later requests from waiting as long again. A client can delay the
 responses to its own credential. So its timeout shortens the wait of other clients only if the probe is silent too.
 
 containerd asks the registry itself before it accepts a stale tag, because it may have a route that this node lacks. The
@@ -15,20 +15,21 @@ only the first request of a pull goes to the registry. The others would add to i
 
 import asyncio
 import math
-from collections.abc import Awaitable, Callable, Coroutine, Hashable
-from dataclasses import dataclass, field, replace
-from functools import partial
+from collections import Counter
+from collections.abc import Awaitable, Callable, Coroutine, Hashable, Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass
 from typing import Any
 
-from cachetools import FIFOCache, TTLCache
+from cachetools import TTLCache
 
 from app.access.rules.decision import Denied
 from app.concurrency.response_outcome import ClientLeft, cause_of
 from app.concurrency.single_flight import mark_retrieved
 from app.concurrency.tasks import Tasks
 from app.content.location import BlobInRegistry, ManifestInRegistry, Requested
-from app.errors import LoginWanted, PeerdError, UpstreamLimited, UpstreamUnavailable, anew, without_frames
-from app.upstream.lookup_progress import LookupProgress, Probed, follow
+from app.errors import PeerdError, UpstreamLimited, UpstreamUnavailable, anew, without_frames
+from app.upstream.hosts import Hosts, Outage, Probed, Unanswered
 
 SUSPICION_SECONDS = 1.0
 """If upstream has not responded after this time, the node looks for a fallback. If there is one, the node sends a probe
@@ -52,9 +53,6 @@ KNOWN_SUSPICION_SECONDS = 0.05
 
 KNOWN_PROBE_SECONDS = 0.5
 """Replaces `PROBE_SECONDS` at a host that is known to be down, and for a digest at one that has been silent."""
-
-KNOWN_SECONDS = 600.0
-"""How long a node remembers a host's failure if no request follows. The kubelet repeats a failed pull within 300 s."""
 
 CONTAINERD_TIMEOUT_SECONDS = 9.0
 """If containerd fails at a registry only after this time, it has timed out. Its shortest timeout is 10 s, for TLS."""
@@ -84,7 +82,7 @@ upstream."""
 PULL_SECONDS = 30.0
 """How long the failure of one request may stand for the rest of its pull, unless verdicts last less long."""
 
-REMEMBERED_MAX, CLIENTS_PER_HOST_MAX = 4096, 64
+SERVED_MAX = 4096
 
 BACKGROUND_MAX = 256
 """How many lookups may continue in the background after their clients have stopped waiting. Further lookups are
@@ -132,85 +130,16 @@ class Waiter:
     """Describes the client that waits for a lookup.
 
     Attributes:
-        request: identifies the request together with its credential.
         client: identifies the credential at a registry. For a file or model, it also identifies the URL or repository.
+        request: identifies the request together with its credential, if its fallback may be reused.
         has_digest: whether the content is requested by digest, so that its fallback cannot be stale.
-        must_ask: whether upstream must be asked, even if the same request has just got a fallback.
         continues_pull: whether the request belongs to a pull for which the registry has been asked already.
     """
 
-    request: Hashable
     client: Hashable
+    request: Hashable | None = None
     has_digest: bool = False
-    must_ask: bool = False
     continues_pull: bool = False
-
-
-@dataclass(frozen=True, slots=True)
-class _Unanswered:
-    """How the lookups of one client have failed.
-
-    Attributes:
-        waited_seconds: the longest wait without a response. A slow failure counts as the longest possible wait, and as
-            an infinite one if it has proved an outage.
-        of_pull: the failure that stands for the rest of the client's pull, until `pull_ends_at`.
-    """
-
-    waited_seconds: float = 0.0
-    of_pull: PeerdError | None = None
-    pull_ends_at: float = -math.inf
-
-
-@dataclass(slots=True)
-class _HostHealth:
-    """How a host has been doing since its last response.
-
-    Attributes:
-        probed: the result of the last probe.
-        clients: the clients whose lookups have got no usable response.
-        containerd_left_at: when this node last failed a first attempt for a tag, and so sent containerd to the host.
-        containerd_timed_out_at: when containerd last came back from there after a timeout.
-    """
-
-    probed: Probed = Probed.UP
-    clients: FIFOCache[Hashable, _Unanswered] = field(default_factory=lambda: FIFOCache(CLIENTS_PER_HOST_MAX))
-    containerd_left_at: float = math.inf
-    containerd_timed_out_at: float = -math.inf
-
-    def of(self, waiter: Waiter) -> _Unanswered:
-        """Return how a client's lookups have failed."""
-        return self.clients.get(waiter.client) or _Unanswered()
-
-    def is_down(self, seconds: float) -> bool:
-        """Return whether the host fails for all clients, by the standard of a lookup with this time limit.
-
-        A silent probe alone shows only that the host is slow, and a timeout alone may be due to one credential.
-        """
-        has_timed_out = max((one.waited_seconds for one in self.clients.values()), default=0.0) >= seconds
-        return self.probed is Probed.DOWN or (self.probed is Probed.SILENT and has_timed_out)
-
-    def is_suspect(self, waiter: Waiter) -> bool:
-        """Return whether a lookup will probably get no response."""
-        return self.of(waiter).waited_seconds > 0 or self.is_down(BLOB_SECONDS)
-
-    def probe_seconds(self, waiter: Waiter) -> float:
-        """Return how long to wait for a sign that the host has recovered."""
-        is_brief = self.probed is Probed.DOWN or (waiter.has_digest and self.is_suspect(waiter))
-        return KNOWN_PROBE_SECONDS if is_brief else PROBE_SECONDS
-
-    def note_wait(self, waiter: Waiter, seconds: float) -> None:
-        """Record that a lookup has got no response within `seconds`."""
-        before = self.of(waiter)
-        self.clients[waiter.client] = replace(before, waited_seconds=max(seconds, before.waited_seconds))
-
-    def begin_pull(self, waiter: Waiter) -> None:
-        """Forget the failure of the client's last pull, which must not be taken for that of the new one."""
-        if waiter.client in self.clients:
-            self.clients[waiter.client] = _Unanswered(self.of(waiter).waited_seconds)
-
-    def spare_rest_of_pull(self, waiter: Waiter, failure: PeerdError, until: float) -> None:
-        """Let a lookup's failure stand for the client's next requests, unless they begin a new pull."""
-        self.clients[waiter.client] = replace(self.of(waiter), of_pull=failure, pull_ends_at=until)
 
 
 type FindFallback[T] = Callable[[], Coroutine[Any, Any, Fallback[T] | Denied | None]]
@@ -221,21 +150,21 @@ class OutageDetector:
     """Runs lookups at upstream, and serves their fallbacks if upstream fails or is too slow.
 
     Args:
+        hosts: the records of how each host is doing.
         probe: tests whether the upstream of a location is down, with a timeout in seconds.
         tasks: owns the lookups that continue in the background.
         ttl_seconds: how long a fallback may be reused for identical requests. `REUSE_SECONDS` limits this time.
         verdict_seconds: how long a verdict is fresh. No failure stands for a pull's later requests for longer.
-        clock: returns the current time in seconds.
         peer_delay: returns how many seconds a live peer may currently need to respond.
     """
 
     def __init__(
         self,
+        hosts: Hosts,
         probe: Callable[[Requested, float], Awaitable[Probed]],
         *,
         tasks: Tasks,
         ttl_seconds: float,
-        clock: Callable[[], float],
         verdict_seconds: float = math.inf,
         peer_delay: Callable[[], float] = lambda: 0.0,
     ) -> None:
@@ -243,31 +172,24 @@ class OutageDetector:
         self._peer_delay = peer_delay
         self._send_probe = probe
         self._tasks = tasks
-        self._clock = clock
-        self._hosts: TTLCache[str, _HostHealth] = TTLCache(REMEMBERED_MAX, KNOWN_SECONDS, clock)
+        self._hosts = hosts
+        self._clock = hosts.clock
         self._served: TTLCache[Hashable, tuple[Fallback[Any], PeerdError]] = TTLCache(
-            REMEMBERED_MAX, min(REUSE_SECONDS, ttl_seconds), clock
+            SERVED_MAX, min(REUSE_SECONDS, ttl_seconds), hosts.clock
         )
-        # All lookups of a client share one object, because a lookup that joins an identical one sends no request.
-        self._progress: TTLCache[Hashable, LookupProgress] = TTLCache(REMEMBERED_MAX, 2 * BACKGROUND_SECONDS, clock)
-        self._without_client = 0
+        self._with_fallback = Counter[Hashable]()
+        self._background: set[asyncio.Task[Any]] = set()
 
     def activity(self, client: Hashable) -> object:
         """Return a value that keeps changing while a request of the client waits with a fallback at hand.
 
         That wait has its own limit, so the caller should extend its timeout.
         """
-        progress = self._progress.get(client)
-        return self._clock() if progress is not None and progress.waiting else None
-
-    def peer_waited_at(self, client: Hashable) -> float:
-        """Return when a peer last reported that it is still asking upstream for the client; minus infinity if never."""
-        progress = self._progress.get(client)
-        return -math.inf if progress is None else progress.peer_waited_at
+        return self._clock() if client in self._with_fallback else None
 
     def note_containerd_left(self, location: Requested) -> None:
         """Record that containerd's first attempt for a tag has failed, so that it now asks the registry itself."""
-        self._health(location).containerd_left_at = self._clock()
+        self._kept_outage(location).containerd_left_at = self._clock()
 
     def note_containerd_returned(self, location: Requested) -> None:
         """Record that containerd has failed at the registry too.
@@ -275,20 +197,18 @@ class OutageDetector:
         Only the duration tells a timeout from a refusal. It counts from the latest departure, so that concurrent pulls
         can hide a timeout, but never feign one.
         """
-        health, now = self._hosts.get(location.host), self._clock()
-        if health is not None and now - health.containerd_left_at >= CONTAINERD_TIMEOUT_SECONDS:
-            health.containerd_timed_out_at = now
+        outage, now = self._outage(location), self._clock()
+        if now - outage.containerd_left_at >= CONTAINERD_TIMEOUT_SECONDS:
+            outage.containerd_timed_out_at = now
 
     def has_containerd_timed_out(self, location: Requested) -> bool:
         """Return whether containerd has recently timed out at a registry that has not responded to this node since."""
-        health = self._hosts.get(location.host)
-        return health is not None and self._clock() < health.containerd_timed_out_at + CONTAINERD_RETRY_SECONDS
+        return self._clock() < self._outage(location).containerd_timed_out_at + CONTAINERD_RETRY_SECONDS
 
-    def is_sparing(self, client: Hashable, location: Requested) -> bool:
-        """Return whether a failure stands for the rest of a client's pull, so that no check should follow it."""
-        health = self._hosts.get(location.host)
-        earlier = health.clients.get(client) if health else None
-        return earlier is not None and self._clock() <= earlier.pull_ends_at
+    def failure_of_pull(self, client: Hashable, location: Requested) -> PeerdError | None:
+        """Return the failure that stands for the rest of a client's pull, or None if the host should be asked."""
+        earlier = self._outage(location).of(client)
+        return earlier.of_pull if self._clock() <= earlier.pull_ends_at else None
 
     async def result_or_fallback[T](
         self, waiter: Waiter, location: Requested, ask: Callable[[], Awaitable[T]], find_fallback: FindFallback[T]
@@ -299,37 +219,35 @@ class OutageDetector:
         exception is raised.
         """
         fallback: Fallback[T] | None
-        if not waiter.must_ask and (served := self._served.get(waiter.request)) is not None:
+        if (served := self._served.get(waiter.request)) is not None:
             fallback, reason = served
         elif (spared := await self._without_asking(waiter, location, find_fallback)) is not None:
             fallback, reason = spared
         else:
-            progress = self._progress.get(waiter.client) or LookupProgress(self._clock)
-            self._progress[waiter.client] = progress
-            began, lookup = self._clock(), self._ask(waiter, location, ask, progress)
+            began, lookup = self._clock(), self._ask(waiter, location, ask)
             asking = asyncio.get_running_loop().create_task(lookup, name=f"ask {location}")
             asking.add_done_callback(mark_retrieved)
             fallback = None
             try:
                 if (fallback := await self._fallback_if_late(waiter, location, asking, find_fallback)) is not None:
-                    with progress.wait():
+                    with self._waiting_with_fallback(waiter.client):
                         gives_up = await self._gives_up(waiter, location, asking, fallback, began)
                 if fallback is None or not gives_up:
                     return await asyncio.shield(asking)
                 reason = UpstreamUnavailable(f"{location.host} does not answer")
                 if self.has_containerd_timed_out(location):
-                    self._health(location).spare_rest_of_pull(waiter, anew(reason), self._clock() + self._pull_seconds)
+                    self._spare_rest_of_pull(waiter, location, anew(reason))
             except asyncio.CancelledError as error:
                 if fallback is None and isinstance(cause_of(error), ClientLeft):
                     asking.cancel()
                 raise
             except NoUsableResponse as failure:
                 reason = without_frames(without_frames(failure).error)
-                with progress.wait():
+                with self._waiting_with_fallback(waiter.client):
                     fallback = await self._after_failure(waiter, location, failure, find_fallback)
             finally:
                 self._continue(asking)
-            if fallback.is_reusable and not waiter.must_ask:
+            if fallback.is_reusable and waiter.request is not None:
                 self._served[waiter.request] = (fallback, reason)
                 # Delete the entry when it expires, because it refers to the client's credential. cachetools alone would
                 # delete it only at the next write.
@@ -343,52 +261,36 @@ class OutageDetector:
 
         Without a fallback, that failure is raised for a manifest. A blob is tried, as Docker Hub limits only manifests.
         """
-        if (health := self._hosts.get(location.host)) is None:
+        if not waiter.continues_pull:  # The failure of the client's last pull must not be taken for that of this one.
+            self._outage(location).of(waiter.client).of_pull = None
+        if (failure := self.failure_of_pull(waiter.client, location)) is None:
             return None
-        if not waiter.continues_pull:
-            health.begin_pull(waiter)
-        earlier = health.of(waiter)
-        if earlier.of_pull is None or self._clock() > earlier.pull_ends_at:
-            return None
-        reason, found = anew(earlier.of_pull), await find_fallback()
+        reason, found = anew(failure), await find_fallback()
         if isinstance(found, Fallback):
             return None if found.needs_outage else (found, reason)
         if isinstance(location, ManifestInRegistry):
             raise _explained(reason, found)
         return None
 
-    async def _ask[T](
-        self, waiter: Waiter, location: Requested, ask: Callable[[], Awaitable[T]], progress: LookupProgress
-    ) -> T:
-        """Run a lookup, and record what it shows about the host."""
-
-        def note_response() -> None:
-            self._served.pop(waiter.request, None)
-            # The result may have come from peers instead, as for a public layer.
-            if progress.responded_at >= began:
-                self._hosts.pop(location.host, None)
-
-        follow(progress)
+    async def _ask[T](self, waiter: Waiter, location: Requested, ask: Callable[[], Awaitable[T]]) -> T:
+        """Run a lookup. Record how it has failed, or else stop reusing the fallback of its request."""
         began = self._clock()
         try:
             value = await ask()
         except NoUsableResponse as failure:
             if isinstance(failure.error, UpstreamLimited):
-                limit = UpstreamLimited(f"{location.host} keeps answering 429")
-                self._health(location).spare_rest_of_pull(waiter, limit, self._clock() + self._pull_seconds)
+                self._spare_rest_of_pull(waiter, location, UpstreamLimited(f"{location.host} keeps answering 429"))
             if self._clock() - began > PROBE_SECONDS:
-                self._health(location).note_wait(waiter, math.inf if failure.is_outage else BACKGROUND_SECONDS)
+                self._note_wait(waiter, location, math.inf if failure.is_outage else BACKGROUND_SECONDS)
             raise
         except asyncio.CancelledError:
             if self._clock() - began >= BACKGROUND_SECONDS:
-                self._health(location).note_wait(waiter, BACKGROUND_SECONDS)
-            raise
-        except LoginWanted:  # A registry may send its challenge while its logins hang.
+                self._note_wait(waiter, location, BACKGROUND_SECONDS)
             raise
         except PeerdError:
-            note_response()
+            self._served.pop(waiter.request, None)
             raise
-        note_response()
+        self._served.pop(waiter.request, None)
         return value
 
     async def _fallback_if_late[T](
@@ -397,7 +299,7 @@ class OutageDetector:
         """Wait briefly for the lookup `asking`. If it is still running then, return its fallback, if there is one."""
         seconds_max = LATE_LAYER_SECONDS if isinstance(location, BlobInRegistry) else LATE_SUSPICION_SECONDS
         seconds = min(SUSPICION_SECONDS + self._peer_delay(), seconds_max)
-        is_suspect = (health := self._hosts.get(location.host)) is not None and health.is_suspect(waiter)
+        is_suspect = _is_suspect(self._outage(location), waiter)
         await asyncio.wait({asking}, timeout=KNOWN_SUSPICION_SECONDS if is_suspect else seconds)
         found = None if asking.done() else await _unless_done(asking, find_fallback())
         return found if isinstance(found, Fallback) else None
@@ -406,18 +308,18 @@ class OutageDetector:
         self, waiter: Waiter, location: Requested, asking: asyncio.Task[T], fallback: Fallback[T], began: float
     ) -> bool:
         """Probe upstream and wait, then return whether to stop waiting for `asking` and serve the fallback."""
-        health, seconds = self._health(location), fallback.silent_seconds
+        outage, seconds = self._kept_outage(location), fallback.silent_seconds
         needs_proof = fallback.needs_outage and not fallback.accepts_silence
-        if health.of(waiter).waited_seconds >= (math.inf if needs_proof else seconds):
-            await asyncio.wait({asking}, timeout=began + health.probe_seconds(waiter) - self._clock())
+        if outage.of(waiter.client).waited_seconds >= (math.inf if needs_proof else seconds):
+            await asyncio.wait({asking}, timeout=began + _probe_seconds(outage, waiter) - self._clock())
             return not asking.done()
         await _unless_done(asking, self._probe(waiter, location))
-        if not health.is_down(seconds):
+        if not outage.is_down(seconds):
             await asyncio.wait({asking}, timeout=began + seconds - self._clock())
             if not asking.done():
-                health = self._health(location)  # A response to another lookup may have ended the earlier record.
-                health.note_wait(waiter, seconds)
-        return not asking.done() and (health.is_down(seconds) or not needs_proof)
+                self._note_wait(waiter, location, seconds)
+                outage = self._outage(location)  # A response to another request may have ended the earlier one.
+        return not asking.done() and (outage.is_down(seconds) or not needs_proof)
 
     async def _after_failure[T](
         self, waiter: Waiter, location: Requested, failure: NoUsableResponse, find_fallback: FindFallback[T]
@@ -430,36 +332,60 @@ class OutageDetector:
             if isinstance(failure.error, UpstreamLimited) and failure.error.was_sent:
                 raise anew(failure.error) from None
             # After a 429, the node pauses its ordinary requests, and only a probe shows that the host now hangs.
-            health = await self._probe(waiter, location)
-            if not health.is_down(0.0 if found.accepts_silence else found.silent_seconds):
+            outage = await self._probe(waiter, location)
+            if not outage.is_down(0.0 if found.accepts_silence else found.silent_seconds):
                 raise anew(failure.error) from None
         return found
 
-    async def _probe(self, waiter: Waiter, location: Requested) -> _HostHealth:
-        health = self._health(location)
-        health.probed = await self._send_probe(location, health.probe_seconds(waiter))
-        return health
+    async def _probe(self, waiter: Waiter, location: Requested) -> Outage:
+        outage = self._kept_outage(location)
+        outage.probed = await self._send_probe(location, _probe_seconds(outage, waiter))
+        return outage
 
-    def _health(self, location: Requested) -> _HostHealth:
-        """Return the record of a host that is slow or fails, and remember it for longer."""
-        health = self._hosts[location.host] = self._hosts.get(location.host) or _HostHealth()
-        return health
+    def _outage(self, location: Requested) -> Outage:
+        return self._hosts.get(location.host, location.requester).outage
+
+    def _kept_outage(self, location: Requested) -> Outage:
+        return self._hosts.keep(location.host, location.requester).outage
+
+    def _note_wait(self, waiter: Waiter, location: Requested, seconds: float) -> None:
+        """Record that a lookup has got no response within `seconds`."""
+        earlier = self._kept_outage(location).clients.setdefault(waiter.client, Unanswered())
+        earlier.waited_seconds = max(seconds, earlier.waited_seconds)
+
+    def _spare_rest_of_pull(self, waiter: Waiter, location: Requested, failure: PeerdError) -> None:
+        """Let a lookup's failure stand for the client's next requests, unless they begin a new pull."""
+        earlier = self._kept_outage(location).clients.setdefault(waiter.client, Unanswered())
+        earlier.of_pull, earlier.pull_ends_at = failure, self._clock() + self._pull_seconds
+
+    @contextmanager
+    def _waiting_with_fallback(self, client: Hashable) -> Iterator[None]:
+        self._with_fallback[client] += 1
+        try:
+            yield
+        finally:
+            self._with_fallback -= Counter([client])  # This also deletes the key at zero.
 
     def _continue[T](self, asking: asyncio.Task[T]) -> None:
         """Let a lookup finish in the background, or cancel it if too many are already doing so."""
-
-        async def wait() -> None:
-            await asyncio.wait({asking}, timeout=BACKGROUND_SECONDS)
-
-        def ended(asking: asyncio.Task[T], _waiting: object) -> None:
-            self._without_client -= 1
-            asking.cancel()
-
-        if asking.done() or self._without_client >= BACKGROUND_MAX:
+        if asking.done() or len(self._background) >= BACKGROUND_MAX:
             asking.cancel()
             return
-        self._without_client += 1
-        self._tasks.create_task(wait(), name=asking.get_name()).add_done_callback(partial(ended, asking))
+        waiting = self._tasks.create_task(asyncio.wait({asking}, timeout=BACKGROUND_SECONDS), name=asking.get_name())
+        self._background.add(waiting)
+        waiting.add_done_callback(self._background.discard)
+        waiting.add_done_callback(lambda _: asking.cancel())
+
+
+def _is_suspect(outage: Outage, waiter: Waiter) -> bool:
+    """Return whether a lookup will probably get no response."""
+    return outage.of(waiter.client).waited_seconds > 0 or outage.is_down(BLOB_SECONDS)
+
+
+def _probe_seconds(outage: Outage, waiter: Waiter) -> float:
+    """Return how long to wait for a sign that the host has recovered."""
+    is_brief = outage.probed is Probed.DOWN or (waiter.has_digest and _is_suspect(outage, waiter))
+    return KNOWN_PROBE_SECONDS if is_brief else PROBE_SECONDS
 
 
 def _explained(error: PeerdError, denied: Denied | None) -> PeerdError:

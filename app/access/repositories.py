@@ -14,7 +14,7 @@ from app import docker_hub
 from app.access.request import ParentRepository
 from app.content.location import BlobInRegistry, ManifestInRegistry
 from app.content.names import Name
-from app.upstream import normal_registry, normal_repository
+from app.upstream.config import normal_registry, normal_repository
 
 _IN_REGISTRY: Final = re.compile(r"(https?://[^?]+?)/v2/([^?]+)/(?:blobs|manifests)/[\w.:-]+")
 

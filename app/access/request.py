@@ -18,7 +18,6 @@ from app.content.key import ContentKey
 from app.content.location import BlobInRegistry, Login, ManifestInRegistry, Requested
 from app.content.names import Name, Resolution
 from app.errors import PeerdError, SourceLied
-from app.response_date import ResponseDate
 
 StaleKind = Literal["tag", "file", "model"]
 
@@ -47,8 +46,8 @@ class ContentVersion[T]:
         details: what the caller needs to open the content. The authorizer only passes the details on.
         size: the size in bytes that upstream reported when it authorized the request. The content must have this size.
             None means that any size is accepted.
-        response_date: when upstream resolved the URL or model revision to this version; None if the content was
-            requested by digest, or is not cached.
+        seen_at: when upstream resolved the tag, URL or model revision to this version, in seconds since the epoch. It
+            is infinite if the content was requested by digest, or is not cached, because such a response is never old.
         is_public: whether the version is known to be a response to an anonymous request, without any fact.
         usable_until: after this time, in seconds since the epoch, upstream forbids serving the version as a fallback.
     """
@@ -56,7 +55,7 @@ class ContentVersion[T]:
     key: ContentKey | None
     details: T
     size: int | None = None
-    response_date: ResponseDate | None = None
+    seen_at: float = math.inf
     is_public: bool = False
     usable_until: float = math.inf
 
@@ -65,7 +64,7 @@ class ContentVersion[T]:
 
         This runs for every request, and `dataclasses.replace` would be slow.
         """
-        return ContentVersion(self.key, self.details, size, self.response_date, self.is_public, self.usable_until)
+        return ContentVersion(self.key, self.details, size, self.seen_at, self.is_public, self.usable_until)
 
 
 @dataclass(frozen=True, slots=True)

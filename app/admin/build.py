@@ -16,6 +16,7 @@ from app.concurrency.tasks import Tasks
 from app.concurrency.threads import Threads
 from app.containerd.store import ContainerdStore
 from app.drill.copies import Copies
+from app.drill.new_node import OnNewNode
 from app.drill.registry_check import RegistryCheck
 from app.drill.simulation import Simulation
 from app.hub.hub import Hub
@@ -81,7 +82,7 @@ class Operations:
         self.reports = StoredReports(core.cache.layout, load, pulls, downloads, self.items.shown_names)
         self.loads = NodeStats(others, tasks=tasks)
         copies = Copies(core.cache, access_control.facts.local, others)
-        self.simulation = Simulation(settings, access_control.on_new_node, copies)
+        self.simulation = Simulation(settings, partial(access_control.on_new_node, OnNewNode), copies)
         self.registry_check = RegistryCheck(
             access_control.access, access_control.login, self.simulation, copies, self.puller.download
         )

@@ -8,6 +8,7 @@ candidate fails, it continues with the next candidate.
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import AbstractAsyncContextManager, nullcontext
 from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import Protocol
@@ -367,21 +368,16 @@ class MetadataSource(Protocol):
         """Return what a tag or URL last resolved to. If this source is the peers, several may each give a result."""
 
 
-class RequestCollapser(Protocol):
-    """Lets one peer download a manifest on behalf of all nodes, because registries limit these downloads."""
+class ManifestTurns(Protocol):
+    """Lets only the first of the nodes that need a manifest download it, because registries limit these downloads."""
 
-    async def manifest(self, location: ManifestInRegistry) -> tuple[bytes, str] | None:  # noqa: ARG002
-        """Get a manifest by its digest from a peer, and return its unverified bytes and its media type.
+    def manifest(self, location: ManifestInRegistry) -> AbstractAsyncContextManager[tuple[bytes, str] | None]:  # noqa: ARG002
+        """Yield the unverified bytes and the media type of a manifest from the first node.
 
-        None means that this node must ask upstream itself.
+        After None, this node should download the manifest within the block, for whose end other nodes wait.
         """
-        return None
+        return nullcontext()
 
 
-@dataclass(frozen=True, slots=True)
-class NoCollapser(RequestCollapser):
-    """A `RequestCollapser` that always returns None, so that this node asks upstream itself.
-
-    It is used if the node has no peers, or is the node that asks upstream for the others. All instances compare equal,
-    so that using different instances does not prevent identical concurrent requests from being merged.
-    """
+class NoTurns(ManifestTurns):
+    """The `ManifestTurns` of a node that runs alone."""

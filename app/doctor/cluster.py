@@ -16,7 +16,7 @@ from app.peer_rpc.documents import HealthProbe, ReachFault
 from app.peer_rpc.nodes import OtherNodes
 from app.settings import Settings
 from app.upstream.policy import dns
-from app.upstream.policy.url import Address
+from app.upstream.policy.url import Address, Resolve
 from peerd_gossip import Gossip, MemberState
 from peerd_gossip.member import split_address
 
@@ -63,7 +63,7 @@ class ClusterWatch:
         settings: Settings,
         gossip: Gossip,
         others: OtherNodes,
-        resolve: dns.Resolve = dns.resolve,
+        resolve: Resolve = dns.resolve,
         accepts: Callable[[str], Awaitable[bool]] = accepts,
     ) -> None:
         self._settings = settings

@@ -8,7 +8,7 @@ import time
 from collections.abc import Callable, Sequence
 
 from app.upstream.policy import dns
-from app.upstream.policy.url import Address
+from app.upstream.policy.url import Address, Resolve
 
 STALLED_SECONDS = 2.0
 
@@ -16,7 +16,7 @@ STALLED_SECONDS = 2.0
 class WatchedDns:
     """A DNS resolver that calls `resolve`, and remembers when each lookup in progress began."""
 
-    def __init__(self, resolve: dns.Resolve = dns.resolve, clock: Callable[[], float] = time.monotonic) -> None:
+    def __init__(self, resolve: Resolve = dns.resolve, clock: Callable[[], float] = time.monotonic) -> None:
         self._resolve = resolve
         self._clock = clock
         self._began_at: dict[tuple[str, int], float] = {}

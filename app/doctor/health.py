@@ -75,12 +75,13 @@ class Health:
         gossip: Gossip | None,
         cache: ChunkCache,
         dns: WatchedDns,
+        registries: UnreachableRegistries,
         metrics: Metrics,
         disk: RunInThread,
     ) -> None:
         self.bypasses = Bypasses(settings.hosts, metrics.count_bypassed)
         self.mirroring = MirroringWatch(settings, self.bypasses, disk, metrics.set_mirror_faults)
-        self.registries = UnreachableRegistries()
+        self.registries = registries
         self.routes = [HEALTH.served_by(self._for_other_node)]
         self._settings = settings
         self._release = release

@@ -4,7 +4,6 @@ Equal causes have equal texts, so an outage for all nodes is one finding in the 
 can read these texts, so they neither name a repository nor quote an error.
 """
 
-import time
 from collections.abc import Callable
 from typing import NamedTuple
 
@@ -15,16 +14,12 @@ from app.doctor.finding import Finding, warning
 from app.errors import (
     UpstreamBlocked,
     UpstreamDown,
-    UpstreamError,
     UpstreamLimited,
-    UpstreamUnavailable,
     UpstreamUnresolved,
     UpstreamUntrusted,
 )
 from app.upstream.config import normal_registry
-
-REMEMBERED_SECONDS = 600.0
-"""How long a failure is reported if no request follows it. The kubelet repeats a failed pull within 300 s."""
+from app.upstream.hosts import KNOWN_SECONDS, Hosts, Outage
 
 
 class _Cause(NamedTuple):
@@ -52,44 +47,34 @@ _LIMITED = _Cause(
 
 
 class UnreachableRegistries:
-    """Remembers the registries whose latest request from this node has failed.
+    """Reports the registries whose latest request from this node has failed. `is_listed` says which may be named.
 
     Only registries that a client has recently asked for are reported. peerd also makes requests in the background, and
     the default list has registries that a cluster with restricted egress never uses.
     """
 
-    def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
-        self._causes: TTLCache[str, _Cause] = TTLCache(HOSTS_MAX, REMEMBERED_SECONDS, clock)
-        self._wanted: TTLCache[str, None] = TTLCache(HOSTS_MAX, REMEMBERED_SECONDS, clock)
+    def __init__(self, hosts: Hosts, is_listed: Callable[[str], bool]) -> None:
+        self._hosts = hosts
+        self._is_listed = is_listed
+        self._wanted: TTLCache[str, None] = TTLCache(HOSTS_MAX, KNOWN_SECONDS, hosts.clock)
 
     def note_client(self, registry: str) -> None:
         """Record that a client has asked this node for content of `registry`."""
-        self._wanted[normal_registry(registry)] = None
-
-    def note_result(self, registry: str, result: int | UpstreamError) -> None:
-        """Record how a request to a listed registry has ended: with the status of its response, or with an error."""
-        if (cause := _cause_of(result)) is not None:
-            self._causes[normal_registry(registry)] = cause
-        elif not isinstance(result, UpstreamUnavailable):  # A busy node shows nothing either way.
-            self._causes.pop(normal_registry(registry), None)
+        if self._is_listed(registry):
+            self._wanted[normal_registry(registry)] = None
 
     def findings(self) -> list[Finding]:
         """Return a warning for each registry that is down or rate-limiting. The subject is the registry's name.
 
         It is no failure, because peerd still serves what the cluster has, and an outage must not fail its checks.
         """
-        return [
-            warning(name, f"{cause.what}: {cause.why}", cause.advice)
-            for name, cause in sorted(self._causes.items())
-            if name in self._wanted
-        ]
+        causes = {name: _cause_of(self._hosts.get(name).outage) for name in sorted(self._wanted)}
+        return [warning(name, f"{cause.what}: {cause.why}", cause.advice) for name, cause in causes.items() if cause]
 
 
-def _cause_of(result: int | UpstreamError) -> _Cause | None:
-    """Return why the registry is unusable, or None if `result` does not show that it is."""
-    match result:
-        case int():
-            return _SERVER_ERRORS if result >= 500 and result != 501 else None  # 501: the registry lacks HEAD.
+def _cause_of(outage: Outage) -> _Cause | None:
+    """Return why the registry is unusable, or None if its record does not show that it is."""
+    match outage.error:
         case UpstreamUnresolved():
             return _UNRESOLVED
         case UpstreamUntrusted():
@@ -98,18 +83,9 @@ def _cause_of(result: int | UpstreamError) -> _Cause | None:
             return _LIMITED
         case UpstreamBlocked():
             return _BLOCKED
-        case UpstreamUnavailable():
-            return _cause_in_network(result)
+        case _ if outage.cause is TimeoutError:
+            return _TIMED_OUT
+        case UpstreamDown():
+            return _SERVER_ERRORS if outage.cause is None else _NO_CONNECTION
         case _:
-            return None
-
-
-def _cause_in_network(error: UpstreamUnavailable) -> _Cause | None:
-    cause = error.__cause__
-    while cause is not None and not isinstance(cause, OSError):
-        cause = cause.__cause__
-    if isinstance(cause, TimeoutError):
-        return _TIMED_OUT
-    if isinstance(error, UpstreamDown):
-        return _SERVER_ERRORS if cause is None else _NO_CONNECTION
-    return None if cause is None else _BROKEN
+            return None if outage.cause is None else _BROKEN

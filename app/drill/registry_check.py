@@ -174,6 +174,6 @@ class RegistryCheck:
         scope, principal = login
         if isinstance(error, LoginDenied) and not facts.of(scope).denies(principal):
             location = replace(image.location, authorization=secret)
-            if await self.access.requests.context.upstream.rejects_password(location):
+            if await self.access.requests.context.upstream.registries.rejects_password(location):
                 await facts.record_rejected(request, scope, principal)
         return facts.of(scope).denies(principal)

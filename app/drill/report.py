@@ -11,7 +11,7 @@ from app.api.models import RegistryVerdict, SimulatedPull
 from app.content.reference import ImageReference
 from app.drill.run import Results, checks_of
 from app.drill.workloads import Inventory, Pull, credentials_for
-from app.upstream import Credential
+from app.upstream.auth.credentials import Credential
 
 _KEEP = "add the image to peerd.keep"
 _FETCH = "run the drill with --fetch"

@@ -14,7 +14,7 @@ from app.content.digest import Digest
 from app.content.reference import ImageReference
 from app.drill.workloads import Inventory, Pull, credentials_for
 from app.errors import BadRequest
-from app.upstream import Credential
+from app.upstream.auth.credentials import Credential
 
 AT_ONCE = 4
 

@@ -9,7 +9,6 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import Literal
 
-from app.access.background.dry_run import OnNewNode
 from app.access.checks.content_access import ContentAccess
 from app.access.checks.tags import Staleness, Tags
 from app.api.models import SimulatedPull
@@ -19,13 +18,14 @@ from app.content.location import ManifestInRegistry
 from app.content.manifest_document import NotAnImage, Platform
 from app.content.reference import ImageReference
 from app.drill.copies import Copies
+from app.drill.new_node import OnNewNode
 from app.errors import PeerdError
 from app.settings import Settings
 
 
 @dataclass(frozen=True, slots=True)
 class Simulation:
-    """Simulates pulls. `new_node` is `AccessControl.on_new_node`."""
+    """Simulates pulls. `new_node` returns a new `AccessControl.on_new_node`."""
 
     settings: Settings
     new_node: Callable[[], tuple[ContentAccess, OnNewNode]]

@@ -16,7 +16,7 @@ from app.content.json_text import parsed, validated
 from app.content.reference import ImageReference
 from app.drill.kubernetes_objects import Node, Pod, Secret
 from app.errors import BadRequest
-from app.upstream import Credential
+from app.upstream.auth.credentials import Credential
 from app.upstream.auth.provider_protocol import in_keyring
 
 PODS_MAX = 20_000

@@ -71,7 +71,7 @@ class RepositoryLookup(UpstreamLookup[Listed]):
                 raise
             raise Unlisted(str(error)) from error
         listed = Listed(pinned, found, listing, credential, is_private)
-        return _version(self._metadata, found, listed, is_private=is_private)
+        return _version(found, listed, is_private=is_private)
 
     async def last_known(self, identity: Identity) -> ContentVersion[Listed] | None:
         """Return the last stored file list that the hub may have sent to `identity`, or None if no node knows any."""
@@ -86,9 +86,7 @@ class RepositoryLookup(UpstreamLookup[Listed]):
         pinned = await self._metadata.last_commit(self._target, is_private=is_private)
         if pinned is None or (found := await self._metadata.last_listing(pinned, is_private=is_private)) is None:
             return None
-        return _version(
-            self._metadata, found, Listed(pinned, found, None, credential, is_private), is_private=is_private
-        )
+        return _version(found, Listed(pinned, found, None, credential, is_private), is_private=is_private)
 
 
 @dataclass(frozen=True, slots=True)
@@ -152,7 +150,7 @@ class ResponseLookup(UpstreamLookup[Responded]):
             if stored.response.is_masked:
                 raise Inconclusive("the hub hides the hashes of files from anonymous requests")
         responded = Responded(pinned, stored, credential)
-        return _version(self._metadata, found, responded, is_private=credential is not None)
+        return _version(found, responded, is_private=credential is not None)
 
     async def last_known(self, identity: Identity) -> ContentVersion[Responded] | None:
         """Return the last stored response that the hub may have sent to `identity`, or None if no node has any."""
@@ -161,10 +159,10 @@ class ResponseLookup(UpstreamLookup[Responded]):
         if pinned is None or (known := await self._metadata.last_response(pinned, is_private=is_private)) is None:
             return None
         responded = Responded(pinned, known[0], identity.authorization)
-        return _version(self._metadata, known[1], responded, is_private=is_private)
+        return _version(known[1], responded, is_private=is_private)
 
 
-def _version[T](metadata: MetadataCache, found: Resolution, details: T, *, is_private: bool) -> ContentVersion[T]:
+def _version[T](found: Resolution, details: T, *, is_private: bool) -> ContentVersion[T]:
     """Wrap a stored file list or response in a `ContentVersion`, the object to which the authorizer grants access.
 
     Access is recorded for this metadata, and not for the files that it describes. That is enough, because a client can
@@ -172,9 +170,4 @@ def _version[T](metadata: MetadataCache, found: Resolution, details: T, *, is_pr
     """
     if found.digest is None:
         return ContentVersion(None, details)
-    return ContentVersion(
-        ContentKey.of_digest(found.digest),
-        details,
-        response_date=metadata.response_date(found),
-        is_public=not is_private,
-    )
+    return ContentVersion(ContentKey.of_digest(found.digest), details, seen_at=found.seen_at, is_public=not is_private)

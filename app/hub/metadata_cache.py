@@ -32,7 +32,6 @@ from app.hub.target import Target, parse_target
 from app.migrations import former_keys
 from app.resolver.build import Core
 from app.resolver.documents import Documents, bytes_of
-from app.response_date import ResponseDate
 
 FILES_REMEMBERED = 4096
 """The number of files for which the hub's response (ETag, size and digest) stays in memory, at about 500 bytes each. If
@@ -267,10 +266,6 @@ class MetadataCache:
     async def expire(self, wants: Literal["listing", "response"], target: Target, *, is_private: bool) -> None:
         """Let the next request for a file list or a response ask the hub again."""
         await self._resolver.expire(self._name(wants, target, is_private=is_private))
-
-    def response_date(self, found: Resolution) -> ResponseDate:
-        """Return when the hub sent the response that `found` refers to."""
-        return self._resolver.response_date(found)
 
     @contextlib.asynccontextmanager
     async def streamed(self, stored: Stored) -> AsyncIterator[Streamed]:

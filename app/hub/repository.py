@@ -4,6 +4,7 @@ Responses are built from the commit's listing (the list of all its files) where 
 requests for any directory, page size or spelling of a path.
 """
 
+import time
 from contextlib import suppress
 from dataclasses import dataclass
 
@@ -21,7 +22,6 @@ from app.hub.metadata_cache import MetadataCache, Stored
 from app.hub.response import HubDenied, HubResponse
 from app.hub.source import Unlisted
 from app.hub.target import DEFAULT_BRANCH, Target
-from app.response_date import ResponseDate
 from app.upstream.hub_api import BODY_BYTES_MAX
 
 
@@ -128,17 +128,17 @@ class Repository:
             known = await self.metadata.last_response(target, is_private=self.version.is_private)
 
             async def serve(reason: PeerdError) -> Stored:
-                response_date = self.metadata.response_date(known[1]) if known else ResponseDate.now()
-                self.access.authorizer.fallbacks.served_stale("model", location, response_date, reason)
+                seen_at = known[1].seen_at if known else time.time()
+                self.access.authorizer.fallbacks.served_stale("model", location, seen_at, reason)
                 return await without_hub(known)
 
             # A derived page lacks fields, so it is worth a longer wait for the hub's own.
             seconds = SILENT_SECONDS if known else MANIFEST_SECONDS
-            return Fallback(serve, seconds, needs_outage=known is None, is_reusable=False)
+            return Fallback(serve, seconds, needs_outage=known is None)
 
         if self.version.is_current:
-            request = (location.url, self.version.is_private)
-            return await self.access.outages.result_or_fallback(Waiter(request, request), location, ask, fallback)
+            waiter = Waiter((location.url, self.version.is_private))
+            return await self.access.outages.result_or_fallback(waiter, location, ask, fallback)
         return await without_hub(await self.metadata.last_response(target, is_private=self.version.is_private))
 
     async def _derived(self, target: Target) -> HubResponse:

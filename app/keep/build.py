@@ -25,8 +25,8 @@ from app.prepare.build import Preparing
 from app.puller import Puller
 from app.resolver.build import Core
 from app.settings import Settings
-from app.upstream import UpstreamSource
 from app.upstream.auth.credentials import CredentialFile
+from app.upstream.source import UpstreamSource
 
 
 class Keeping:

@@ -33,7 +33,7 @@ from app.peer_rpc.calls import GOALS
 from app.peer_rpc.documents import GoalQuestion, GoalReport, GoalReports
 from app.peer_rpc.nodes import OtherNodes
 from app.resolver.manifests import Manifests
-from app.upstream import UpstreamSource
+from app.upstream.source import UpstreamSource
 
 log = logging.getLogger(__name__)
 
@@ -214,7 +214,7 @@ class KeeperVersions:
         goal, image, kept_copy = found
         location = replace(image, digest=Digest.parse(kept_copy.version)).location
         try:
-            if not (question.is_public or await self._upstream.can_log_in(location)):
+            if not (question.is_public or await self._upstream.registries.can_log_in(location)):
                 return GoalReports()
             if question.part is None:
                 await asyncio.wait_for(self.stat(location), CHECK_SECONDS)

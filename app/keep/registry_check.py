@@ -13,7 +13,7 @@ from app.content.manifest_document import Platform
 from app.content.reference import ImageReference
 from app.errors import PeerdError
 from app.resolver.manifests import Manifests
-from app.upstream import UpstreamSource
+from app.upstream.source import UpstreamSource
 
 REQUESTS_AT_ONCE = 8
 

@@ -5,7 +5,7 @@ call to one node or to many. `build` connects this package and `app.swarm` to th
 
 These modules each have both the asking and the responding side of one feature:
 
-    `request_collapsing`  lets a few nodes ask upstream about a tag, URL or manifest on behalf of all
+    `turns`               lets the first node of a crowd download a manifest, or ask whether a digest is public
     `access_facts`        asks peers for facts about access, and exchanges them with keepers
     `cluster_bandwidth`   books time under `--cluster-upstream-limit`
     `replaced_files`      tells peers that upstream has replaced a file

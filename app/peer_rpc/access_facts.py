@@ -7,7 +7,7 @@ scope, and which digests they know to be in it. So a node asks only a few peers,
 import asyncio
 import operator
 from collections.abc import Callable, Collection, Iterable, Sequence
-from contextlib import suppress
+from contextlib import AbstractAsyncContextManager, suppress
 from dataclasses import dataclass
 from functools import partial, reduce
 from typing import override
@@ -27,7 +27,7 @@ from app.content.names import Name
 from app.peer_rpc.calls import FACTS, PAGE
 from app.peer_rpc.documents import FactsMessage, KeptScope, PageFound
 from app.peer_rpc.nodes import OtherNodes
-from app.peer_rpc.request_collapsing import PeerCollapser
+from app.peer_rpc.turns import Turns
 from app.swarm.client import ASKED_MAX, PeerClient, Peers, asking
 from app.swarm.client.peer_client import CALL_SECONDS, DOCUMENT_SECONDS
 from app.swarm.policy import LiveMembers, chunk_hash
@@ -50,7 +50,7 @@ class FactsClient(AccessPeers):
     live_members: Callable[[], LiveMembers]
     client: PeerClient
     others: OtherNodes
-    collapser: PeerCollapser
+    turns: Turns
 
     @override
     async def first_report(self, question: Question, *, or_owner: bool = False) -> Report:
@@ -116,9 +116,13 @@ class FactsClient(AccessPeers):
     def knowing(self, scope: Name, principal: str) -> Sequence[str]:
         return [member.name for member in self._knowing(scope, principal)]
 
-    async def public_facts(self, location: BlobInRegistry | ManifestInRegistry) -> Sequence[Fact] | None:
-        """See `Peers`."""
-        return await self.collapser.public_facts(location)
+    @override
+    def public_check(self, part: BlobInRegistry | ManifestInRegistry) -> AbstractAsyncContextManager[Sequence[Fact]]:
+        return self.turns.public_check(part)
+
+    @override
+    def activity(self, layer: BlobInRegistry) -> object:
+        return self.turns.activity(layer)
 
     @override
     async def exchange(self, name: str, scope: Name, own: Sequence[Fact]) -> Sequence[Fact] | None:

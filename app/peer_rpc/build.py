@@ -21,8 +21,8 @@ from app.peer_rpc.access_facts import FactsClient, access_routes
 from app.peer_rpc.cluster_bandwidth import SharedSchedule, schedule_route
 from app.peer_rpc.nodes import OtherNodes
 from app.peer_rpc.replaced_files import replaced_route, tell_replaced
-from app.peer_rpc.request_collapsing import CollapsingRoutes, PeerCollapser
 from app.peer_rpc.tag_answers import TagClient, tag_route
+from app.peer_rpc.turns import Turns, turn_routes
 from app.resolver.blobs import Sources
 from app.resolver.build import Core
 from app.server.messages import App
@@ -33,7 +33,7 @@ from app.swarm.policy import Admission, Bitfields, Leases, Ranking
 from app.swarm.policy.ranking import FIRST_SHARE
 from app.swarm.server import MembersOnly, PeerListener
 from app.swarm.swarm import Swarm
-from app.upstream import UpstreamSource
+from app.upstream.source import UpstreamSource
 from peerd_gossip import Gossip
 
 
@@ -63,7 +63,6 @@ class Cluster:
         self.peer_delay = client.delays.timeout
         self._gossip = gossip
         self._settings = settings
-        self._upstream = upstream
         self._shared = shared
         self._metrics = metrics
         self._leases = Leases()
@@ -94,14 +93,14 @@ class Cluster:
             tasks=tasks,
             upstream_rate_max=min(rate or math.inf for rate in rates),
         )
-        self._collapser = PeerCollapser(swarm.live_members, client, self._ranking)
-        self.access_peers = FactsClient(peers, swarm.live_members, client, self.others, self._collapser)
+        self._turns = Turns(swarm.live_members, gossip.member, client, self._ranking)
+        self.access_peers = FactsClient(peers, swarm.live_members, client, self.others, self._turns)
         self.sources = Sources(
             upstream,
             swarm,
             [store, peers],
             limits(SharedSchedule(swarm.live_members, client, self._ranking, self._schedule)),
-            self._collapser,
+            self._turns,
             partial(tell_replaced, gossip, self.others, tasks),
             partial(find_trace, peers),
             TagClient(peers, self.others, rng),
@@ -127,8 +126,6 @@ class Cluster:
 
         settings = self._settings
         downloader = core.reader.downloader
-        collapsing = CollapsingRoutes(core.cache.clock, core.manifests, access_control.own_access, self._collapser)
-        self._upstream.follow_results(collapsing.note_result)
         listener = PeerListener(
             core.cache,
             downloader,
@@ -149,7 +146,7 @@ class Cluster:
             vouches=access_control.facts.local.vouches,
             store=self._shared,
             more=[
-                *collapsing.routes,
+                *turn_routes(self._turns, core.manifests, access_control.facts.local),
                 replaced_route(core.reader.replaced),
                 tag_route(core.manifests.answers),
                 *access_routes(access_control.facts),

@@ -100,11 +100,12 @@ PAGE = Call("POST", "/page", documents.KeptScope, documents.PageFound)
 PULLING = Call("POST", "/pulling", documents.PulledImage, Document)
 PULLED = Call("POST", "/pulled", documents.PulledImage, Document)
 REPLACED = Call("POST", "/replaced", documents.ReplacedFile, Document)
+FIRST = Call("POST", "/first", documents.Turn, documents.Turn)
 SCHEDULE = Call("POST", "/schedule", documents.WantedTime, documents.BookedTime)
 
 SCHEDULE_KEY = chunk_hash("cluster-upstream-limit", 0)
 """The key from which rendezvous hashing picks the one node that schedules `--cluster-upstream-limit`. The other nodes
 send their SCHEDULE calls to that node."""
 
-# These calls are no `Call`, because their responses have other formats: see `request_collapsing`.
-MANIFEST_PATH, PUBLIC_PATH = "/manifest", "/public-facts"
+# These calls are no `Call`, because their responses have other formats: see `turns`.
+MANIFEST_PATH, PUBLIC_PATH = "/first/manifest", "/first/public"

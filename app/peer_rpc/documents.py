@@ -22,7 +22,6 @@ from app.content.reference import ALL_FILES, FileSelection
 from app.content.requester import Requester
 from app.observability.formats import BlobDownload, Totals, bytes_per_bit
 from app.observability.upstream_copies import CONTENTS_REPORTED_MAX, NAME_LENGTH_MAX, Received
-from app.swarm import protocol
 
 REFERENCES_MAX = 100
 """Maximum number of references in a preheat; openapi/peerd.yaml has the same limit."""
@@ -502,35 +501,31 @@ class BookedTime(Document):
     granted: StrictBool
 
 
-class PartQuestion(protocol.Document):
-    """Asks a peer to request a blob or manifest from a registry on this node's behalf (see `request_collapsing`).
+@dataclass(frozen=True, slots=True)
+class Turn(Document):
+    """A node's claim to be the first that needs a result from a registry (`turns`). The response is the first claim."""
 
-    `hops` is positive if the peer may forward the request to further nodes. The other fields describe the content
-    (`location_fields`): a blob has a `digest`, and a manifest has its digest in `reference`.
-    """
+    topic: str
+    node: str
 
-    hops: int
+
+@dataclass(frozen=True, slots=True)
+class Part(Document):
+    """Asks the first node for its result about a blob or manifest (`turns`)."""
+
     registry: str
     repository: str
-    digest: str = ""
-    reference: str = ""
-    tag: str | None = None
+    digest: DigestText
+    is_manifest: StrictBool
+
+    @classmethod
+    def of(cls, location: BlobInRegistry | ManifestInRegistry) -> Self:
+        """Describe a location that has a digest. The client's credential is left out."""
+        if isinstance(location, BlobInRegistry):
+            return cls(location.registry, location.repository, location.digest, is_manifest=False)
+        return cls(location.registry, location.repository, Digest.parse(str(location.reference)), is_manifest=True)
 
     def location(self) -> BlobInRegistry | ManifestInRegistry:
-        """Return the location that the request is about. Raises BadRequest if it has no valid digest."""
-        digest = Digest.parse(self.digest or self.reference)
-        if self.digest:
-            return BlobInRegistry(self.registry, self.repository, digest, requester=Requester.NODE)
-        return ManifestInRegistry(self.registry, self.repository, digest, tag=self.tag, requester=Requester.NODE)
-
-
-def location_fields(location: BlobInRegistry | ManifestInRegistry) -> dict[str, str]:
-    """Return the fields of a `PartQuestion` that describe `location`. Clients' credentials are left out."""
-    if isinstance(location, BlobInRegistry):
-        return {"registry": location.registry, "repository": location.repository, "digest": str(location.digest)}
-    return {
-        "registry": location.registry,
-        "repository": location.repository,
-        "reference": str(location.reference),
-        **({"tag": location.tag} if location.tag is not None else {}),
-    }
+        """Return the location that the request is about."""
+        kind = ManifestInRegistry if self.is_manifest else BlobInRegistry
+        return kind(self.registry, self.repository, self.digest, requester=Requester.NODE)

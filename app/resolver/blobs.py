@@ -27,10 +27,10 @@ from app.content.passthrough import Passthrough
 from app.content.requester import Requester
 from app.content.source import (
     Content,
+    ManifestTurns,
     MetadataSource,
-    NoCollapser,
+    NoTurns,
     PeerTrace,
-    RequestCollapser,
     SourceSelector,
     Stat,
     Upstream,
@@ -59,7 +59,7 @@ class Sources:
     selector: SourceSelector
     metadata_sources: Sequence[MetadataSource]
     limits: BandwidthLimits
-    collapser: RequestCollapser = field(default_factory=NoCollapser)
+    turns: ManifestTurns = field(default_factory=NoTurns)
     announce_replaced: Callable[[Name, ContentKey], Awaitable[None]] | None = None
     find_trace: Callable[[Content], Awaitable[PeerTrace | None]] | None = None
     tag_peers: TagPeers = field(default_factory=NoTagPeers)

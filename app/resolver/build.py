@@ -14,7 +14,7 @@ from app.concurrency.tasks import Tasks
 from app.concurrency.threads import Threads
 from app.content.byte_range import ByteRange
 from app.content.names import Name, Resolution
-from app.content.source import Content, NoCollapser
+from app.content.source import Content, NoTurns
 from app.download.digest_verification import DigestVerifier
 from app.download.downloader import Downloader
 from app.download.fetch import FetchCounter
@@ -119,7 +119,7 @@ class Core:
         The copy does not ask upstream, containerd or other nodes to resolve a name.
         """
         core = copy.copy(self)
-        core.sources = replace(self.sources, metadata_sources=(), collapser=NoCollapser())
+        core.sources = replace(self.sources, metadata_sources=(), turns=NoTurns())
         core.resolver = OfflineResolver(names)
         answers = TagAnswers(core.resolver, NoTagPeers())
         core.manifests = Manifests(self.reader, core.resolver, core.sources, answers, pull_through=True)

@@ -7,11 +7,13 @@ wait for the check. `app.resolver.file_keys` uses its result to decide whether t
 import logging
 import weakref
 from contextlib import suppress
+from functools import partial
 
 from app.cache.chunk_cache import ChunkCache
 from app.cache.entry import Entry
 from app.cache.hashing import updated
 from app.cache.open_file import Slice
+from app.concurrency.single_flight import SingleFlight
 from app.concurrency.tasks import Tasks
 from app.concurrency.threads import Threads
 from app.content.digest import Digest
@@ -35,7 +37,7 @@ class FileChecks:
         self._upstream = upstream
         self._threads = threads
         self._tasks = tasks
-        self._running: set[Entry] = set()
+        self._checks: SingleFlight[Entry, None] = SingleFlight()
         self._digests: weakref.WeakKeyDictionary[Entry, Digest] = weakref.WeakKeyDictionary()
         self._unfinished: weakref.WeakSet[Entry] = weakref.WeakSet()
 
@@ -58,12 +60,12 @@ class FileChecks:
         if content.digest is not None or content.stat.encoding is not None or not isinstance(location, FileAtUrl):
             return
         named = digest_in_path(location.url)
-        if named is not None and entry not in self._running:
-            self._running.add(entry)
-            self._unfinished.add(entry)
-            self._tasks.create_task(self._check(location, entry, named), name=f"check {content.key}")
+        if named is not None:
+            check = partial(self._check, location, entry, named)
+            self._checks.start(entry, lambda: self._tasks.create_task(check(), name=f"check {content.key}"))
 
     async def _check(self, location: FileAtUrl, entry: Entry, named: Digest) -> None:
+        self._unfinished.add(entry)
         try:
             found = self._digests.get(entry) or await self._digest_of(entry, named)
             if found is None:
@@ -80,8 +82,6 @@ class FileChecks:
             self._unfinished.discard(entry)
         except (PeerdError, OSError) as error:
             log.debug("the check of %s is repeated at its next read: %s", location, error)
-        finally:
-            self._running.discard(entry)
 
     async def _digest_of(self, entry: Entry, named: Digest) -> Digest | None:
         """Hash a cached file with the algorithm of `named`. Return None if a chunk was evicted or is corrupt."""

@@ -32,12 +32,11 @@ from app.content.manifest_document import (
 )
 from app.content.names import DELETED_TAG, Name, Resolution
 from app.content.requester import Requester
-from app.content.source import ManifestStat, RequestCollapser, SourceKind
+from app.content.source import ManifestStat, SourceKind
 from app.download.reader import Reader
 from app.errors import (
     ContentUnknown,
     DigestMismatch,
-    LoginWanted,
     PeerdError,
     UpstreamDenied,
     UpstreamUnavailable,
@@ -78,10 +77,6 @@ class Origins(Protocol):
     def note_sent(self, location: ManifestInRegistry, digest: Digest) -> None:  # noqa: ARG002
         """Record that the registry has sent the manifest."""
         return
-
-    async def needs_login(self, location: ManifestInRegistry) -> bool:  # noqa: ARG002
-        """Return whether the repository is known to deny anonymous requests, so that no peer can fetch from it."""
-        return False
 
 
 class _AnyOrigin(Origins):
@@ -128,7 +123,7 @@ class Manifests:
             raise ContentUnknown(
                 "only upstream can resolve a tag, and this node does not fetch from registries (--no-pull-through)"
             )
-        name = _name(location)
+        name = name_of(location)
         credential = location.requester.cache_key(location.authorization, location.as_node)
         is_shared = location.requester is Requester.NODE and location.authorization is None and not location.as_node
 
@@ -138,22 +133,15 @@ class Manifests:
                 self._save(location, stat.digest, stat.data, stat.media_type)
             return Resolution(stat.size, digest=stat.digest, media_type=stat.media_type)
 
-        resolve = partial(
-            self._resolver.resolve,
+        current = await self._resolver.resolve(
             name,
-            location,
+            (location, location.login.stops_at_challenge),
             ask_upstream,
             credential=None if is_shared else credential,
             reuse=Reuse(self._tag_seconds),
+            asks_alone=not self._tag_seconds,  # A request that is in progress may have begun before the tag has moved.
             shows_deletion=False,
         )
-        try:
-            # A request that is in progress may have begun before the tag has moved.
-            current = await resolve(asks_alone=not self._tag_seconds)
-        except LoginWanted:
-            if location.login.stops_at_challenge:
-                raise
-            current = await resolve(asks_alone=True)  # The shared request was that of a client that can log in.
         if current.digest is None:
             raise ContentUnknown(f"{location} was resolved without a digest")
         # The tag has this answer even if the manifest cannot be downloaded, as during a rate limit.
@@ -163,7 +151,7 @@ class Manifests:
 
     async def note_deleted(self, location: ManifestInRegistry, at: float) -> None:
         """Record that the registry no longer had a tag at this time, in seconds since the epoch."""
-        await self.answers.take(_name(location), replace(DELETED_TAG, seen_at=at))
+        await self.answers.take(name_of(location), replace(DELETED_TAG, seen_at=at))
 
     async def last_known(self, location: ManifestInRegistry, is_here: Usable) -> Resolution | None:
         """Return what a tag resolves to without upstream: the newest answer that any node has heard.
@@ -176,7 +164,7 @@ class Manifests:
         """
         if not self.pull_through:
             return None
-        name, usable = _name(location), partial(self._is_usable, location)
+        name, usable = name_of(location), partial(self._is_usable, location)
         answer = await self.answers.newest(name)
         kept = await self._resolver.known(Name.of_kept(name), thorough=True)
         in_containerd = self._in_containerd(name, was_named=bool(answer or kept))
@@ -196,7 +184,7 @@ class Manifests:
 
     async def last_pulled(self, location: ManifestInRegistry) -> Resolution | None:
         """Return the newest answer that any node has heard for a tag, if some node's containerd has that image."""
-        name = _name(location)
+        name = name_of(location)
         if (answer := await self.answers.newest(name)) is None or answer.digest is None:
             return None
         pulled = await self._resolver.known(Name.of_pulled(name), thorough=True)
@@ -224,7 +212,7 @@ class Manifests:
 
     async def is_imported(self, location: ManifestInRegistry) -> bool:
         """Return whether some node has imported an image with this tag, which is not shared."""
-        return not self._shares_imports and bool(await self._resolver.known(Name.of_imported(_name(location))))
+        return not self._shares_imports and bool(await self._resolver.known(Name.of_imported(name_of(location))))
 
     async def last_seen(self, location: ManifestInRegistry) -> Resolution | None:
         """Return a resolution of the tag, even if upstream has deleted the tag; None if no node has a manifest for it.
@@ -232,7 +220,7 @@ class Manifests:
         Upstream is not asked. Versions that nodes store for the operator's keep list come first, then those that the
         registry has named, and then those in containerd, imports included. Unlike `last_known`, this stores nothing.
         """
-        name = _name(location)
+        name = name_of(location)
         given = name, Name.of_deleted(name)
         for names in (map(Name.of_kept, given), given, (Name.of_pulled(name), Name.of_imported(name))):
             for found in await self._resolver.known(*names):
@@ -242,23 +230,13 @@ class Manifests:
 
     async def _is_usable(self, location: ManifestInRegistry, resolution: Resolution) -> bool:
         """Return whether some node has a resolution's manifest."""
-        if (digest := resolution.digest) is None or not await self.origins.vouches(location, digest):
-            return False
-        entry = await self._documents.cached_or_fetched(digest, location.registry)
-        return entry is not None and self._read(location, digest, entry) is not None
+        return resolution.digest is not None and await self._from_cluster(location, resolution.digest) is not None
 
-    async def find(
-        self,
-        location: ManifestInRegistry,
-        collapser: RequestCollapser | None = None,
-        *,
-        reported: ManifestStat | None = None,
-    ) -> FoundManifest:
+    async def find(self, location: ManifestInRegistry, *, reported: ManifestStat | None = None) -> FoundManifest:
         """Return the manifest with the digest in `location`, after fetching and verifying it if necessary.
 
-        `collapser`, if given, replaces the default way of asking a peer to fetch the manifest for all nodes. `reported`
-        is a response about the manifest that upstream has already given. If that response includes the manifest's
-        bytes, nothing is fetched.
+        `reported` is a response about the manifest that upstream has already given. If that response includes the
+        manifest's bytes, nothing is fetched.
 
         Raises:
             ContentUnknown, UpstreamError: the manifest was not found, or upstream reported this error.
@@ -270,40 +248,34 @@ class Manifests:
         if reported is not None and reported.data is not None:
             return self._save(location, digest, reported.data, reported.media_type)
         try:
-            return await self._find(location, digest, collapser or self._sources.collapser)
+            return await self._asking.ask((location, location.authorization), partial(self._find, location, digest))
         except PeerdError:
             if location.tag is not None:  # The tag may refer to another manifest by now.
-                await self._resolver.expire(_name(replace(location, reference=location.tag)))
+                await self._resolver.expire(name_of(replace(location, reference=location.tag)))
             raise
 
-    async def _find(self, location: ManifestInRegistry, digest: Digest, collapser: RequestCollapser) -> FoundManifest:
-        is_vouched = await self.origins.vouches(location, digest)
-        entry = await self._documents.cached(digest) if is_vouched else None
-        if entry is not None and (found := self._read(location, digest, entry)) is not None:
-            return found
-        # `collapser` is part of the key. Otherwise, if two nodes asked each other for the same manifest, each would
-        # wait for the other.
-        access = (location, location.authorization, collapser)
-        return await self._asking.ask(access, lambda: self._obtain(location, digest, collapser, is_vouched=is_vouched))
-
-    async def _obtain(
-        self, location: ManifestInRegistry, digest: Digest, collapser: RequestCollapser, *, is_vouched: bool
-    ) -> FoundManifest:
-        entry = await self._documents.fetched(digest, location.registry) if is_vouched else None
-        if entry is not None and (found := self._read(location, digest, entry)) is not None:
+    async def _find(self, location: ManifestInRegistry, digest: Digest) -> FoundManifest:
+        if (found := await self._from_cluster(location, digest)) is not None:
             return found
         if location.peers_only or not self.pull_through:
             raise at_no_node(digest, pull_through=self.pull_through)
-        collapsed = None if await self.origins.needs_login(location) else await collapser.manifest(location)
-        if collapsed is not None:
-            try:
-                found = self._save(location, digest, *collapsed)
-            except (DigestMismatch, NotAnImage) as error:
-                log.warning("%s: another node sent something else (%s); upstream is asked", location, error)
-            else:
-                found.entry.came_from(0, SourceKind.PEER)
-                return found
-        return await self._from_upstream(location, digest)
+        async with self._sources.turns.manifest(location) as of_first_node:
+            if of_first_node is not None:
+                try:
+                    found = self._save(location, digest, *of_first_node)
+                except (DigestMismatch, NotAnImage) as error:
+                    log.warning("%s: another node sent something else (%s); upstream is asked", location, error)
+                else:
+                    found.entry.came_from(0, SourceKind.PEER)
+            return found or await self._from_upstream(location, digest)
+
+    async def _from_cluster(self, location: ManifestInRegistry, digest: Digest) -> FoundManifest | None:
+        """Return a manifest from the cache, containerd or a peer; None if no copy may be served for the registry."""
+        if await self.origins.vouches(location, digest):
+            for get in (self._documents.cached, partial(self._documents.fetched, source=location.registry)):
+                if (entry := await get(digest)) is not None and (found := self._read(location, digest, entry)):
+                    return found
+        return None
 
     def _read(self, location: ManifestInRegistry, digest: Digest, entry: Entry) -> FoundManifest | None:
         """Read a manifest from its cache entry; return None if the entry is unreadable or is not a manifest.
@@ -352,7 +324,8 @@ class Manifests:
         return self._found(location, digest, data, media_type, entry)
 
 
-def _name(location: ManifestInRegistry) -> Name:
+def name_of(location: ManifestInRegistry) -> Name:
+    """Return the name under which the resolutions of the tag in `location` are stored."""
     return Name.of_tag(location.registry, location.repository, str(location.reference))
 
 

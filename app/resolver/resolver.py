@@ -29,7 +29,6 @@ from app.content.names import Name, Resolution
 from app.content.source import MetadataSource
 from app.errors import ContentUnknown, LoginWanted, UpstreamDenied
 from app.resolver.resolution_cache import CachedResolution, ResolutionCache
-from app.response_date import ResponseDate
 
 WITHDRAWN_SECONDS = 10.0
 """How long a node still tells peers what a tag or URL resolves to, after it has stopped keeping that content.
@@ -278,10 +277,6 @@ class Resolver:
     def age_seconds(self, resolution: Resolution) -> float:
         """Return how long ago upstream gave a resolution. Never negative, even if a peer's clock is ahead."""
         return max(0.0, self.clock() - resolution.seen_at)
-
-    def response_date(self, resolution: Resolution) -> ResponseDate:
-        """Return when upstream sent this resolution, as a `ResponseDate`."""
-        return ResponseDate.ago(self.age_seconds(resolution))
 
     async def forget(self, name: Name) -> None:
         """Delete the resolution of a name that upstream does not know any more."""

@@ -10,7 +10,7 @@ from app.errors import UpstreamDenied
 from app.routes.node import node_of
 from app.routes.responses import clients
 from app.settings.values import Address, split_host_port
-from app.upstream import challenges
+from app.upstream.auth.challenge import challenges
 
 REGISTRY = "peerd.registry"
 """The key in a request's ASGI scope for the name of the registry that the request is for."""

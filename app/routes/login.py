@@ -15,7 +15,7 @@ from app.content.reference import parse_registry
 from app.errors import BadRequest
 from app.routes.challenges import is_local
 from app.routes.error_responses import API_VERSION, oci_error
-from app.upstream import Credential
+from app.upstream.auth.credentials import Credential
 
 
 async def get_token(request: Request) -> Response:

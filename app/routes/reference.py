@@ -4,7 +4,7 @@ import re
 
 from app.content.digest import Digest
 from app.content.reference import is_registry, parse_registry, parse_repository
-from app.upstream import normal_registry, normal_repository
+from app.upstream.config import normal_registry, normal_repository
 
 _PORT_IN_PATH = re.compile(r"_([0-9]{1,5})\Z")
 _REFERRERS_TAG = re.compile(r"sha(?:256|512)-[0-9a-f]{64}")

@@ -123,12 +123,9 @@ class HubApi:
             return UpstreamResponse(response.status, response.headers)
 
         async with AsyncExitStack() as stack:
-            await ask(
-                Hop(self._guard.url(url, Requester.NODE), authorization),
-                send,
-                guard=self._guard,
-                budget=self._retries.begin(),
-            )
+            first = Hop(self._guard.url(url, Requester.NODE), authorization)
+            asking = ask(first, send, guard=self._guard, budget=self._retries.begin())
+            await self._retries.hosts.watch(first.url.netloc, Requester.NODE, asking)
             if (response := responses.pop()).status >= 500:
                 raise UpstreamDown(f"{public_name(url)} answers {response.status}")
             yield response

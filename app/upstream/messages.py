@@ -46,14 +46,10 @@ class Hop:
 
         The key includes a hash of the credential, because each account has its own limit. It includes the kind of path,
         because Docker Hub limits manifests but not blobs, and the Hugging Face Hub limits files separately.
-
-        The requests with this key are also paused if the server's certificate is not trusted. So the key includes the
-        registry whose TLS settings apply, because another registry's settings may trust the same certificate.
         """
         target = self.url.target
         return (
             self.url.origin,
-            self.url.registry,
             hash((self.authorization, self.url.headers)),
             "/manifests/" in target,
             "/resolve" in target,
@@ -69,14 +65,12 @@ class UpstreamResponse:
         headers: the response's headers, whose names are case-insensitive.
         body: None if the caller did not ask for the body, or if the body is longer than the caller's limit.
         lacked_login: whether the request lacked a login that containerd may have, so that a 404 proves nothing.
-        is_from_memory: whether it repeats an earlier challenge. It then says nothing about upstream's health.
     """
 
     status: int
     headers: Mapping[str, str] = field(repr=False)
     body: bytes | None = field(default=None, repr=False)
     lacked_login: bool = False
-    is_from_memory: bool = False
 
 
 Send = Callable[[Hop], Awaitable[UpstreamResponse]]

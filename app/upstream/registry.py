@@ -7,12 +7,10 @@ has: the client's credential, the node credential (`as_node`), or none. `app.acc
 import contextlib
 import logging
 import re
-from collections.abc import Awaitable, Callable, Container, Mapping, Sequence
+from collections.abc import Awaitable, Container, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
 from urllib.parse import urlencode, urlsplit
-
-from cachetools import TTLCache
 
 from app import docker_hub
 from app.concurrency.reloading import Reloading
@@ -71,7 +69,6 @@ _NEXT_QUERY = re.compile(r'<[^>?]*\?([!-=?-~]*)>[^<]*;\s*rel\s*=\s*"?next\b', re
 # How long a mirror that gave no response is asked only after all other hosts. Each attempt at such a mirror may make a
 # client wait for a timeout.
 _DEAD_SECONDS = 30.0
-_DEAD_MAX = 256
 # How often a request is sent to a mirror that responds with 408 or 429 without `Retry-After`. containerd tries as often
 # before it falls back to the next host, which may have another image under the same tag.
 _LIMITED_TRIES = 5
@@ -79,9 +76,6 @@ _LIMITED_TRIES = 5
 _DENIED, _REJECTED, _NO_RESPONSE, _NOT_FOUND = range(4)
 
 _Outcome = tuple[Hop, UpstreamResponse] | UpstreamDenied | UpstreamUnavailable
-
-OnResult = Callable[[str, int | UpstreamDenied | UpstreamUnavailable], None]
-"""Called with a registry's name, and with the status of its response or the error of the request."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -116,16 +110,8 @@ class Registries:
 
     def __post_init__(self) -> None:
         self._api_roots = ApiRoots(self._retries.clock)
-        self._dead: TTLCache[str | None, None] = TTLCache(_DEAD_MAX, _DEAD_SECONDS, self._retries.clock)
+        self._records = self._retries.hosts
         self._with_unused_login: set[RegistryHosts] = set()
-        self._followers: list[OnResult] = []
-
-    def follow_results(self, follower: OnResult) -> None:
-        """Call `follower` after each request to a trusted registry, once all its hosts have been tried.
-
-        Requests for pods are left out, because they lack the node's certificates and headers, and may fail for that.
-        """
-        self._followers.append(follower)
 
     def is_trusted(self, registry: str) -> bool:
         """Return whether an option lists the registry, or it is Docker Hub.
@@ -307,14 +293,14 @@ class Registries:
 
         Raises UpstreamDenied after a 401 or 403, and the errors of `redirects.ask` and `_hosts`.
         """
-        outcome = await self._search(location, send, budget, is_head=is_head)
-        if isinstance(outcome, LoginWanted):
-            raise outcome
-        if location.requester is Requester.NODE and self.is_trusted(location.registry):
-            for follower in self._followers:
-                follower(location.registry, outcome if isinstance(outcome, PeerdError) else outcome[1].status)
+
+        async def search() -> tuple[Hop, UpstreamResponse]:
+            return _result(await self._search(location, send, budget, is_head=is_head))
+
         try:
-            return _result(outcome)
+            return await self._records.watch(location.registry, location.requester, search())
+        except LoginWanted:
+            raise
         except UpstreamDenied as denial:
             if any(one.scheme == "bearer" for one in challenges(denial.challenge)):
                 found = await self._read_hosts.get(location.registry)
@@ -343,7 +329,7 @@ class Registries:
         outcomes: dict[RegistryHost, _Outcome] = {}
         postponed = []  # Mirrors that are down or busy. They are waited for only if no other host helps.
         for host in mirrors:
-            if host.api in self._dead:
+            if self._is_dead(host):
                 postponed.append(host)
             elif await is_final(host, self._retries.once()):
                 return outcomes[host]
@@ -360,6 +346,9 @@ class Registries:
             if host != last and await is_final(host, budget):
                 return outcomes[host]
         return min(outcomes.values(), key=_rank)
+
+    def _is_dead(self, mirror: RegistryHost) -> bool:
+        return self._records.clock() < self._records.get(str(mirror.api)).outage.failed_at + _DEAD_SECONDS
 
     def _lacks_headers(self, mirror: RegistryHost, location: InRegistry) -> bool:
         """Return whether a request lacks the headers that `hosts.toml` has for a mirror, and has no other credential.
@@ -429,11 +418,11 @@ class Registries:
                     response = await send(hop)
                     if response.status not in (408, 429) or "Retry-After" in response.headers:
                         break
-            except UpstreamDown:
+            except UpstreamDown as error:
                 if hop.url.registry == RegistryAt(location.registry, hop.url.origin):  # Not the target of a redirect.
-                    self._dead[host.api] = None
+                    self._records.note_failure(str(host.api), error)
                 raise
-            self._dead.pop(host.api, None)
+            self._records.note_response(str(host.api))
             return response
 
         ask_host = partial(self._ask_host, host, send=watched, budget=budget, is_mirror=True)
@@ -533,10 +522,9 @@ class Registries:
         """
         if scope.login.is_new:
             budget.ask_anew()
-        hop = Hop(scope.url, self._tokens.first_authorization(scope))
         log_in = LogIns(self._tokens, self._guard, budget, first=scope.url.origin, scope=scope)
-        send = self._tokens.watching(scope, send)
         try:
+            hop = await log_in.first_hop(scope)
             hop, response = await ask(hop, send, guard=self._guard, budget=budget, log_in=log_in, by_registry=True)
         except UpstreamDenied as error:
             # A token server has denied the login, which applies to the whole repository. So report 401, although
@@ -545,6 +533,9 @@ class Registries:
             raise kind(
                 str(error), status=401, challenge=_challenge(scope, log_in), redirected_to=log_in.redirected_to
             ) from error
+        if response.status == 404 and scope.as_node:
+            # The 404 may hide that the token was issued without access, which the node may have gained since.
+            self._tokens.forget(scope)
         if response.status not in (401, 403):
             return hop, response
         may_be_blocked = response.status == 403 and not await self._needs_headers(scope)
@@ -552,7 +543,8 @@ class Registries:
             raise UpstreamBlocked(blocked_text(hop.url), status=403)
         # Not the whole URL: other clients may get this error too, and a folder of `--registry` may be a token.
         text = failure_text(response, f"{scope.url.origin}/{scope.repository}")
-        is_login = response.status == 401 and Credential.from_basic(hop.authorization) and not token_server(response)
+        wants_token = token_server(response.headers.get("WWW-Authenticate")) is not None
+        is_login = response.status == 401 and Credential.from_basic(hop.authorization) and not wants_token
         kind = LoginDenied if is_login else UpstreamDenied
         raise kind(
             text, status=response.status, challenge=_challenge(scope, log_in), redirected_to=log_in.redirected_to

@@ -1,7 +1,7 @@
 """Decides when a failed request to upstream is repeated, and when a request is not sent at all.
 
-`RetryPolicy` decides how often and how long to try. `CircuitBreakers` holds back requests because of a host's earlier
-responses. peerd waits for a busy upstream because clients handle a 429 or 503 badly: overlaybd turns a few quick errors
+`RetryPolicy` decides how often and how long to try, and holds back requests after a 429 (`hosts.Pause`).
+peerd waits for a busy upstream because clients handle a 429 or 503 badly: overlaybd turns a few quick errors
 into an I/O error inside a running container, and containerd repeats the request five times without a pause.
 
 An *operation* gets one thing, such as a manifest, a file's size or a range of bytes. It includes logins and up to 20
@@ -15,7 +15,7 @@ redirects. It pauses only within its first 10 s. Its worst cases are:
 * 429 without `Retry-After`: 5 requests in 2 s. While the 429s last, only an operation that needs a current verdict,
   such as the first of a pull, still sends one request.
 * 429 for the request that begins a pull of containerd: no retry, because containerd then asks the registry itself.
-* Untrusted certificate: no retry, and further requests fail at once for 10 s.
+* Untrusted certificate: no retry.
 
 If a registry has mirrors, each mirror is first tried without pauses. As in containerd, it gets up to 5 requests while
 it responds with 408 or 429 without `Retry-After`. A mirror that was down or busy may be tried again after all other
@@ -30,7 +30,6 @@ the file, and up to 5 times if the host rejects it while other transfers are run
 """
 
 import asyncio
-import logging
 import math
 import random
 import time
@@ -38,15 +37,12 @@ from collections.abc import Awaitable, Callable, Hashable, Iterator
 from contextlib import AsyncExitStack, suppress
 from dataclasses import dataclass, field
 
-from cachetools import LRUCache
-
 from app.concurrency.backoff import backoff_seconds
 from app.content.byte_range import ByteRange
 from app.content.retry_after import retry_after_seconds
 from app.content.source import Candidate, Sink, SourceKind
 from app.errors import (
     ContentUnknown,
-    PeerdError,
     SourceLied,
     SourceUnavailable,
     UpstreamDenied,
@@ -54,92 +50,17 @@ from app.errors import (
     UpstreamLimited,
     UpstreamUnavailable,
     UpstreamUntrusted,
-    anew,
-    without_frames,
+    os_error_of,
 )
-from app.upstream.lookup_progress import note_response
+from app.upstream.hosts import Hosts, Pause
 from app.upstream.messages import Hop, Send, UpstreamResponse
 
-log = logging.getLogger(__name__)
-
-
-_QUOTAS_MAX = 1000
 # The pause after a 429 without `Retry-After`. It doubles each time, minus a random part of up to a half, so that many
 # nodes do not retry together.
 _HOST_PAUSE_SECONDS = 0.25
 _HOST_PAUSE_SECONDS_MAX = 4.0
 # The longest `Retry-After` that is obeyed, so that a wrong date does not exclude a host forever.
 _RETRY_AFTER_SECONDS_MAX = 3600.0
-_UNTRUSTED_SECONDS = 10.0
-
-
-@dataclass(slots=True)
-class HostPause:
-    """A period in which no requests are sent to a host, after a 429 or an untrusted certificate.
-
-    The pause applies to all requests with the same `Hop.quota`, which either wait or fail. A 503 causes no such pause,
-    because it may concern a single file.
-
-    Attributes:
-        since: when the first of the consecutive pauses began.
-        until: when this pause ends.
-        has_retry_after: whether the host sent `Retry-After`.
-        error: the error to raise for requests during the pause; None if requests may wait for its end.
-        count: how many consecutive pauses came before this pause.
-        probe: a lock that lets one request test the host after the pause. Other requests wait briefly for its result.
-    """
-
-    since: float
-    until: float
-    has_retry_after: bool = False
-    error: PeerdError | None = None
-    count: int = 0
-    probe: asyncio.Lock = field(default_factory=asyncio.Lock, repr=False)
-
-
-class CircuitBreakers:
-    """Delays or fails requests without sending them, if the host has just sent a 429 or an untrusted certificate.
-
-    All hosts share one bounded table, so that clients cannot fill the memory by naming many hosts. Use this
-    object only on the event loop.
-
-    Attributes:
-        pauses: the pauses by `Hop.quota`. An expired pause stays in the table, so that consecutive pauses can be
-            counted. It is removed when a request has a result other than a 429 or an untrusted certificate.
-    """
-
-    def __init__(self, clock: Callable[[], float], rng: random.Random) -> None:
-        self.pauses: LRUCache[Hashable, HostPause] = LRUCache(_QUOTAS_MAX)
-        self._clock = clock
-        self._rng = rng
-
-    def limited(self, quota: Hashable, retry_after_seconds: float | None) -> None:
-        """Record a 429, and pause the requests that share the rate limit `quota`.
-
-        The pause lasts `retry_after_seconds`, up to an hour. If upstream has sent no such value, the pause doubles with
-        each consecutive 429, up to a few seconds.
-        """
-        now = self._clock()
-        before = self.pauses.get(quota)
-        if before is not None and before.until > now and not retry_after_seconds:
-            return  # This request was sent before the pause began.
-        since, count = (now, 0) if before is None else (before.since, before.count + 1)
-        if retry_after_seconds:
-            seconds = min(retry_after_seconds, _RETRY_AFTER_SECONDS_MAX)
-        else:
-            seconds = backoff_seconds(count, first=_HOST_PAUSE_SECONDS, longest=_HOST_PAUSE_SECONDS_MAX)
-            seconds *= self._rng.uniform(0.5, 1)
-        self.pauses[quota] = HostPause(since, now + seconds, bool(retry_after_seconds), count=count)
-
-    def untrusted(self, quota: Hashable, error: UpstreamUntrusted) -> None:
-        """Pause the requests with this `quota` after an untrusted certificate, and log the error if it is new."""
-        now = self._clock()
-        before = self.pauses.get(quota)
-        self.pauses[quota] = HostPause(now, now + _UNTRUSTED_SECONDS, error=without_frames(error))
-        if before is None or str(before.error) != str(error):
-            log.warning("%s", error)
-
-
 # Statuses that mean that only this request has failed, so that a retry often succeeds. Cloudflare responds with 520 to
 # 524 if the server behind it fails.
 _TRANSIENT = frozenset({408, 500, 502, 504, 520, 521, 522, 523, 524})
@@ -166,7 +87,7 @@ Fetch = Callable[[ByteRange, Sink], Awaitable[None]]
 
 @dataclass(slots=True)
 class RetryPolicy:
-    """The limits for retries, with the clock and the circuit breakers that all operations share.
+    """The limits for retries, with the clock and the records of hosts that all operations share.
 
     Attributes:
         deadline_seconds: an operation fails instead of pausing if the pause would end more than this long after the
@@ -177,10 +98,10 @@ class RetryPolicy:
     rng: random.Random = field(default_factory=random.Random)
     sleep: Callable[[float], Awaitable[None]] = asyncio.sleep
     clock: Callable[[], float] = time.monotonic
-    breakers: CircuitBreakers = field(init=False)
+    hosts: Hosts = field(init=False)
 
     def __post_init__(self) -> None:
-        self.breakers = CircuitBreakers(self.clock, self.rng)
+        self.hosts = Hosts(self.clock)
 
     def begin(self, *, quick_retries: int = 2, waits_if_limited: bool = True) -> RetryBudget:
         """Return the retry budget for a new operation.
@@ -193,6 +114,32 @@ class RetryPolicy:
     def once(self) -> RetryBudget:
         """Return the budget for an operation that neither retries nor waits, because another host can be asked."""
         return RetryBudget(self, -math.inf, 0)
+
+    def pause_of(self, hop: Hop) -> Pause | None:
+        """Return the last pause of the requests that share a rate limit with `hop`, even if it has expired."""
+        return self.hosts.get(hop.url.netloc).pauses.get(hop.quota)
+
+    def note_limited(self, hop: Hop, retry_after_seconds: float | None) -> None:
+        """Record a 429, and pause the requests that share a rate limit with `hop`.
+
+        The pause lasts `retry_after_seconds`, up to an hour. If upstream has sent no such value, the pause doubles with
+        each consecutive 429, up to a few seconds.
+        """
+        now, before = self.clock(), self.pause_of(hop)
+        if before is not None and before.until > now and not retry_after_seconds:
+            return  # This request was sent before the pause began.
+        since, count = (now, 0) if before is None else (before.since, before.count + 1)
+        if retry_after_seconds:
+            seconds = min(retry_after_seconds, _RETRY_AFTER_SECONDS_MAX)
+        else:
+            seconds = backoff_seconds(count, first=_HOST_PAUSE_SECONDS, longest=_HOST_PAUSE_SECONDS_MAX)
+            seconds *= self.rng.uniform(0.5, 1)
+        record = self.hosts.keep(hop.url.netloc, seconds=seconds)
+        record.pauses[hop.quota] = Pause(since, now + seconds, bool(retry_after_seconds), count)
+
+    def end_pause(self, hop: Hop) -> None:
+        """Record that a request has had another result than a 429."""
+        self.hosts.get(hop.url.netloc).pauses.pop(hop.quota, None)
 
     def pause_seconds(self, attempt: int) -> float:
         """Return a random pause before attempt number `attempt`, counted from 0. The first attempt has no pause."""
@@ -251,9 +198,8 @@ class RetryBudget:
             UpstreamUnavailable: the host stays busy beyond the deadline, or `send` still raises this error after the
                 retries.
         """
-        pauses = self._policy.breakers.pauses
         while True:
-            pause = pauses.get(hop.quota)
+            pause = self._policy.pause_of(hop)
             if pause is not None and self._applies(pause, hop):
                 await self._wait_for(pause, hop)
                 continue
@@ -262,59 +208,44 @@ class RetryBudget:
                     with suppress(TimeoutError):
                         async with asyncio.timeout(_PROBE_SECONDS_MAX):
                             await probing.enter_async_context(pause.probe)
-                    if pauses.get(hop.quota) is not pause:  # Another request has brought a result.
+                    if self._policy.pause_of(hop) is not pause:  # Another request has brought a result.
                         continue
                 if (response := await self._send_once(hop, send)) is not None:
                     return response
 
-    def _applies(self, pause: HostPause, hop: Hop) -> bool:
-        is_guess = not pause.has_retry_after and pause.error is None and hop.quota not in self._limited
+    def _applies(self, pause: Pause, hop: Hop) -> bool:
+        is_guess = not pause.has_retry_after and hop.quota not in self._limited
         return pause.until > self._policy.clock() and not (is_guess and self._asks_anew)
 
     async def _send_once(self, hop: Hop, send: Send) -> UpstreamResponse | None:
         """Send the request once, and return the response, or None if the caller should repeat the request.
 
-        After a 429, this method records a `HostPause` and returns None at once, so the caller must wait for that pause.
+        After a 429, this method records a `Pause` and returns None at once, so the caller must wait for that pause.
         In the other cases, it sleeps for the backoff time before it returns None.
         """
         started = self._policy.clock()
-        breakers = self._policy.breakers
         try:
             response = await send(hop)
-        except UpstreamUntrusted as error:
-            breakers.untrusted(hop.quota, error)
-            raise
         except UpstreamUnavailable as error:
-            breakers.pauses.pop(hop.quota, None)
-            if _has_timed_out(error) or not self._may_retry(started):
+            self._policy.end_pause(hop)
+            if isinstance(error, UpstreamUntrusted) or _has_timed_out(error) or not self._may_retry(started):
                 raise
         else:
-            if response.is_from_memory:
-                return response
             if response.status == 429:
                 self._limited.add(hop.quota)
-                breakers.limited(hop.quota, retry_after_seconds(response.headers))
+                self._policy.note_limited(hop, retry_after_seconds(response.headers))
                 return None
-            breakers.pauses.pop(hop.quota, None)
+            self._policy.end_pause(hop)
             if response.status == 503:
                 await self._back_off(hop, response)
                 return None
-            if response.status not in _TRANSIENT:
-                note_response()
-                return response
-            if not self._may_retry(started):
+            if response.status not in _TRANSIENT or not self._may_retry(started):
                 return response
         await self._back_off(hop, None)
         return None
 
-    async def _wait_for(self, pause: HostPause, hop: Hop) -> None:
-        """Sleep until the host's pause is over.
-
-        Raises UpstreamUnavailable at once if the pause ends too late for this operation, or was caused by an untrusted
-        certificate.
-        """
-        if pause.error is not None:
-            raise anew(pause.error)
+    async def _wait_for(self, pause: Pause, hop: Hop) -> None:
+        """Sleep until the host's pause is over. Raises UpstreamLimited at once if that is too late."""
         deadline = self._deadline if pause.has_retry_after else min(self._deadline, pause.since + _WAIT_SECONDS_MAX)
         seconds = pause.until - self._policy.clock()
         was_sent = hop.quota in self._limited
@@ -413,8 +344,6 @@ class _WatchedSink:
         self.sink.expect_checksum(checksum)
 
 
-def _has_timed_out(error: BaseException | None) -> bool:
+def _has_timed_out(error: BaseException) -> bool:
     """Return whether `error` was caused by a timeout, either before the response or within its body."""
-    while error is not None and not isinstance(error, TimeoutError):
-        error = error.__cause__
-    return error is not None
+    return isinstance(os_error_of(error), TimeoutError)

@@ -39,19 +39,18 @@ from app.errors import (
     UpstreamUnavailable,
 )
 from app.http1 import Pool, Response
-from app.upstream import normal_registry
 from app.upstream.auth.credentials import CredentialFile
 from app.upstream.auth.providers import Providers
-from app.upstream.auth.token import LogIns, Tokens, is_own_secret, token_server
-from app.upstream.config import RegistryNames, UpstreamConfig
+from app.upstream.auth.token import LogIns, Tokens, token_server
+from app.upstream.config import RegistryNames, UpstreamConfig, normal_registry
 from app.upstream.firewalls import is_blocked
+from app.upstream.hosts import Probed
 from app.upstream.hub_api import HubApi
-from app.upstream.lookup_progress import Probed
 from app.upstream.messages import Hop, Send, UpstreamResponse, blocked_text, failure, sending
-from app.upstream.policy.dns import DnsLookups, Resolve, resolve
+from app.upstream.policy.dns import DnsLookups, resolve
 from app.upstream.policy.guard import Guard
 from app.upstream.policy.trust import Trust
-from app.upstream.policy.url import UpstreamUrl
+from app.upstream.policy.url import Resolve, UpstreamUrl
 from app.upstream.redirects import RedirectCache, ask, headers_of
 from app.upstream.registry import Registries
 from app.upstream.retry import RetryBudget, RetryPolicy
@@ -82,10 +81,10 @@ class UpstreamSource:
     """The entry point for all requests to registries, file servers and model hubs. Create it with `open`.
 
     One `Guard` checks for all these requests whether their host is allowed. The attribute `registry_hosts` has the
-    `scheme://host[:port]` of each registry that a command-line option lists.
+    `scheme://host[:port]` of each registry that a command-line option lists, and `hosts` says how each host is doing.
     """
 
-    _registry: Registries
+    registries: Registries
     _tokens: Tokens
     _guard: Guard
     _client: ControlClient
@@ -96,19 +95,8 @@ class UpstreamSource:
 
     def __post_init__(self) -> None:
         self.registry_hosts = self._names.origins()
-        self.is_trusted = self._registry.is_trusted
-        self.check_requester = self._registry.check_requester
-        self.node_secret = self._registry.node_secret
-        self.login_age_seconds = self._registry.login_age_seconds
-        self.rejects_password = self._registry.rejects_password
-        self.can_log_in = self._registry.can_log_in
-        self.renew_login = self._registry.renew_login
-        self.awaits_provider = self._registry.awaits_provider
-        self.note_login_needed = self._registry.note_login_needed
-        self.list_page = self._registry.list_page
-        self.follow_results = self._registry.follow_results
         self.hub_api = HubApi(self._guard, self._client, self._retries)
-        self._breakers = self._retries.breakers
+        self.hosts = self._retries.hosts
         self._locations = RedirectCache(self._retries.clock)
         self._version_has_returned: FIFOCache[Hashable, threading.Event] = FIFOCache(_FILES_MAX)
         self._on_redirect: list[OnRedirect] = []
@@ -146,7 +134,7 @@ class UpstreamSource:
         credentials = CredentialFile(config.auth_file)
         await asyncio.to_thread(credentials.check)
         async with AsyncExitStack() as stack:
-            lookups = DnsLookups(resolve, await stack.enter_async_context(Tasks()))
+            lookups = DnsLookups(resolve, await stack.enter_async_context(Tasks()), retries.hosts)
             guard = Guard(names.policy, config.proxies, on_refused=on_refused, resolve=lookups.addresses)
             # containerd's settings are read in a separate thread, so that a hanging disk holds up nothing else, and
             # long transfers do not delay the reading.
@@ -158,7 +146,9 @@ class UpstreamSource:
             transport = GuardedTransport(dialler, pool, response_timeout_seconds=response_timeout_seconds)
             http = await stack.enter_async_context(httpx.AsyncClient(transport=transport, trust_env=False))
             client = ControlClient(dialler, http, response_timeout_seconds=response_timeout_seconds)
-            connections = ByteConnections(dialler, executor, pool, read_timeout_seconds=read_timeout_seconds)
+            connections = ByteConnections(
+                dialler, executor, pool, retries.hosts, read_timeout_seconds=read_timeout_seconds
+            )
             tokens = Tokens(client, guard, credentials, retries.clock)
             hosts = Reloading(config.registry_hosts, settings_thread, time.monotonic)
             providers = await stack.enter_async_context(
@@ -210,15 +200,11 @@ class UpstreamSource:
 
     async def manifest_stat(self, location: ManifestInRegistry) -> ManifestStat:
         """Return the digest, media type and size of the current manifest. Raises the same errors as `stat`."""
-        return await self._registry.manifest_stat(location)
+        return await self.registries.manifest_stat(location)
 
     async def manifest(self, location: ManifestInRegistry) -> tuple[bytes, str]:
         """Return the bytes of a manifest, not checked against their digest, and its media type. Raises as `stat`."""
-        return await self._registry.manifest(location)
-
-    async def has_credential(self, location: ManifestInRegistry) -> bool:
-        """Return whether this node has a credential or credential provider for the image's registry or mirrors."""
-        return is_own_secret(await self.node_secret(location) or "")
+        return await self.registries.manifest(location)
 
     def is_for_pods(self, location: Requested) -> bool:
         """Return whether `--pod-hosts` lists the host of `location`."""
@@ -255,7 +241,7 @@ class UpstreamSource:
             return response
         if response.status >= 500 and response.status != 501:  # 501: the server does not support HEAD.
             return Probed.DOWN
-        if not is_registry or (realm := token_server(response)) is None:
+        if not is_registry or (realm := token_server(response.headers.get("WWW-Authenticate"))) is None:
             return Probed.UP
         try:
             realm_url = self._guard.redirected(url, realm, by_registry=True)
@@ -364,7 +350,7 @@ class UpstreamSource:
         try:
             # Most chunks come from the same URL as the previous chunk. Follow the redirects again only if the request
             # to that URL fails.
-            if remembered is not None and remembered.quota not in self._breakers.pauses:
+            if remembered is not None and self._retries.pause_of(remembered) is None:
                 first_response = await exchange(remembered)
                 if first_response.status in (200, 206):  # `check` has accepted it already.
                     return
@@ -390,7 +376,8 @@ class UpstreamSource:
             # itself must log in.
             log_in = LogIns(self._tokens, self._guard, budget, first=urls[0].origin, scope=None)
             hop = Hop(urls[0], location.authorization)
-            last, response = await ask(hop, send, guard=self._guard, budget=budget, log_in=log_in)
+            asking = ask(hop, send, guard=self._guard, budget=budget, log_in=log_in)
+            last, response = await self.hosts.watch(location.host, location.requester, asking)
             if _is_at_registry_api(location) and await is_blocked(self._client, urls[0], last, response):
                 raise UpstreamBlocked(blocked_text(last.url), status=403)
         else:
@@ -416,10 +403,10 @@ class UpstreamSource:
                 target = hop.url
             return await send(hop)
 
-        last, response = await self._registry.ask(blob, watched, budget)
+        last, response = await self.registries.ask(blob, watched, budget)
         # With a credential, the store may have sent other bytes than it sends for the URL alone.
         is_at_store = response.status in (200, 206) and last.authorization is None
-        if target is not None and is_at_store and self.is_trusted(blob.registry):
+        if target is not None and is_at_store and self.registries.is_trusted(blob.registry):
             with suppress(SourceLied):  # The caller checks the response.
                 for listener in self._on_redirect:
                     await listener(blob, str(target), stat_of(response))
@@ -428,7 +415,7 @@ class UpstreamSource:
     async def _urls(self, location: Requested) -> list[UpstreamUrl]:
         if isinstance(location, FileAtUrl):
             return [self._file_url(location)]
-        return await self._registry.urls(location)
+        return await self.registries.urls(location)
 
     def _file_url(self, location: FileAtUrl) -> UpstreamUrl:
         """Return the checked URL of a file, with the client's headers.

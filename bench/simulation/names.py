@@ -1,7 +1,6 @@
 """The tag and the manifest, which a node needs before any blob.
 
-`PeerCollapser` is the real code. This module replaces `CollapsingRoutes`, `PeerClient`, and the parts of `app/resolver`
-between them.
+`Turns` is the real code. This module replaces its routes, `PeerClient`, and the parts of `app/resolver` between them.
 """
 
 import asyncio
@@ -10,13 +9,13 @@ from collections.abc import Callable
 from functools import cached_property
 from typing import TYPE_CHECKING, cast
 
-from cachetools import TTLCache
-
 from app.content.digest import Digest
 from app.content.location import ManifestInRegistry
 from app.content.requester import Requester
 from app.errors import SourceUnavailable
-from app.peer_rpc.request_collapsing import ASK_AGAIN_SECONDS, REMEMBERED_SECONDS, PeerCollapser
+from app.peer_rpc.calls import FIRST
+from app.peer_rpc.documents import Turn
+from app.peer_rpc.turns import Turns
 from app.swarm.client.peer_client import CALL_SECONDS, Declined, PeerClient, PeerUnreachable
 from app.swarm.policy import Delays, Reply, ReplyKind
 from bench.simulation.interface import ClusterInterface
@@ -32,37 +31,34 @@ _MANIFEST = ManifestInRegistry("registry.test", "app", _DIGEST, requester=Reques
 
 
 class Names:
-    """One node's requests and responses. Each task starts at its first use, and keeps its result."""
+    """One node's requests and responses."""
 
     def __init__(self, node: Node, cluster: ClusterInterface, delays: Delays) -> None:
         self.delays = delays
         self._node = node
         self._cluster = cluster
         self._events = cluster.events
-        slow = TTLCache[str, None](math.inf, REMEMBERED_SECONDS, self._events.clock)
-        self._collapser = PeerCollapser(lambda: node.live_members, cast("PeerClient", self), node.ranking, slow=slow)
+        self._turns = Turns(
+            lambda: node.live_members,
+            lambda name: cluster.node(name).member,
+            cast("PeerClient", self),
+            node.ranking,
+            self._events.clock,
+        )
 
     @cached_property
     def tag(self) -> asyncio.Task[bytes]:
         """Ends when the node has resolved the tag, and has its manifest."""
         return self._events.loop.create_task(self._resolve())
 
-    @cached_property
-    def _manifest(self) -> asyncio.Task[bytes]:
-        return self._events.loop.create_task(self._find())
-
     async def _resolve(self) -> bytes:
         await asyncio.sleep(2 * LATENCY_SECONDS)
-        return await self._manifest
-
-    async def _find(self) -> bytes:
-        if await self._collapser.manifest(_MANIFEST) is None:
-            await asyncio.sleep(2 * LATENCY_SECONDS)
+        async with self._turns.manifest(_MANIFEST) as of_first_node:
+            if of_first_node is None:
+                await asyncio.sleep(2 * LATENCY_SECONDS)
         return _DOCUMENT
 
-    async def call[T](
-        self, member: Member, _path: str, read: Callable[[bytes], T], _body: bytes, **_options: bool
-    ) -> T:
+    async def call[T](self, member: Member, path: str, read: Callable[[bytes], T], body: bytes, **_options: bool) -> T:
         """As `PeerClient.call`."""
         server = self._cluster.node(member.name)
         arrived = asyncio.Event()
@@ -77,15 +73,19 @@ class Names:
                 await arrived.wait()
                 if is_new and server.alive:  # The handshake.
                     self.delays.add(self._events.now - began)
-                work = server.names._manifest
-                if not work.done():
-                    await asyncio.wait({work}, timeout=ASK_AGAIN_SECONDS)
+                response = await server.names._respond(path, body)
                 await asyncio.sleep(math.inf if server.without_power else LATENCY_SECONDS)
         except TimeoutError:
             self._node.contacts.discard(server)
             raise SourceUnavailable("timed out") from None
         if not server.alive:
             raise SourceUnavailable("closed the connection")
-        if not work.done():
+        if response is None:
             raise Declined(Reply(ReplyKind.COMING))
-        return read(work.result())
+        return read(response)
+
+    async def _respond(self, path: str, body: bytes) -> bytes | None:
+        """As `turn_routes`. None means "ask again"."""
+        if path == FIRST.path:
+            return self._turns.first(Turn.from_json(body)).to_json()
+        return _DOCUMENT if await self._turns.has_ended(path, _MANIFEST) else None

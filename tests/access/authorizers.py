@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Any
 from unittest.mock import Mock, patch
 
-from app.access.background.dry_run import DryRun, EndlessOutage, OfflineAuthorizer
+from app.access.background.dry_run import DryRun, EndlessOutage
 from app.access.background.node_login import NodeLogin
 from app.access.background.public_images import PublicImages
 from app.access.background.readiness import CheckedCopy, ClientRole, DryRunClient, ReadinessCheck, Servable, Unservable
@@ -43,7 +43,7 @@ from app.content.source import Content, ManifestStat, Stat
 from app.errors import ContentUnknown, PeerdError, UpstreamDenied, UpstreamDown
 from app.observability.metrics import Metrics
 from app.resolver.blobs import Found
-from app.upstream.lookup_progress import Probed
+from app.upstream.hosts import Hosts, Probed
 from tests.access.world import basic
 from tests.cache.unopened import unopened_cache
 from tests.support import oci
@@ -133,6 +133,10 @@ class _Upstream:
 
     registry: Registry
     node: GatedNode
+
+    @property
+    def registries(self) -> _Upstream:
+        return self
 
     def is_trusted(self, registry: str) -> bool:
         return registry == HOST
@@ -373,7 +377,7 @@ class GatedNode:
     def offline(self, role: ClientRole, copy: CheckedCopy) -> tuple[DryRunClient, DryRun]:
         common = role.policy(self._policy), self.facts, CheckCache(self._cluster.clock), self.kept, _METRICS, 0.0
         dry_run = DryRun(*common, is_online=copy.is_online)
-        requests = self._requests(OfflineAuthorizer(*common, EndlessOutage(), dry_run))
+        requests = self._requests(Authorizer(*common, EndlessOutage(), dry_run))
         return DryRunClient(Mock(requests=requests), role.authorization), dry_run
 
     def online(self, role: ClientRole) -> DryRunClient:
@@ -389,7 +393,7 @@ class GatedNode:
     def _online(self, policy: AccessPolicy) -> Requests:
         cluster = self._cluster
         common = policy, self.facts, self._check_cache, self.kept, _METRICS, TTL_SECONDS
-        outages = OutageDetector(cluster.registry.probe, tasks=cluster.tasks, ttl_seconds=0.0, clock=cluster.clock)
+        outages = OutageDetector(Hosts(cluster.clock), cluster.registry.probe, tasks=cluster.tasks, ttl_seconds=0.0)
         return self._requests(Authorizer(*common, outages, Fallbacks(*common)))
 
     def _requests(self, authorizer: Authorizer) -> Requests:

@@ -1,23 +1,11 @@
 """With default lifetimes, a pull gets what the registry would give it at that moment, and no more in a later outage."""
 
-import asyncio
-import json
 import time
 from collections.abc import Iterator
 from pathlib import Path
-from unittest.mock import Mock
 
-import httpx
 import pytest
-from starlette.routing import Router
 
-from app.content.digest import Digest
-from app.content.location import BlobInRegistry
-from app.content.requester import Requester
-from app.errors import UpstreamDown
-from app.peer_rpc.calls import PUBLIC_PATH
-from app.peer_rpc.documents import location_fields
-from app.peer_rpc.request_collapsing import CollapsingRoutes
 from tests.access.in_process import LocalNode, local_node
 from tests.access.token_registry import Pull, TokenRegistry
 from tests.access.world import ALICE, BOB, Image
@@ -259,25 +247,3 @@ def test_nodes_with_an_outdated_mirror_do_not_give_their_tag_to_others(tmp_path:
             assert {Pull(node, one).image() for node in outdated for one in repositories} == {OLD}
             wait_until_agreed(nodes)
             assert {Pull(healthy, one).image() for one in repositories} == {NEW}
-
-
-async def test_node_without_egress_declines_the_lookups_of_its_peers() -> None:
-    """A peer asks again after a 202, but asks the registry itself after a 404."""
-
-    async def hangs(_location: object, **_: object) -> list[object]:
-        await asyncio.sleep(30)
-        return []
-
-    collapsing = CollapsingRoutes(Mock(), [], Mock(public_facts=hangs), Mock())
-    transport = httpx.ASGITransport(Router(collapsing.routes))
-    async with httpx.AsyncClient(transport=transport, base_url="http://peer.test") as peer:
-
-        async def status(registry: str) -> int:
-            layer = BlobInRegistry(registry, "red/app", Digest.of(OLD.layer), requester=Requester.NODE)
-            return (await peer.post(PUBLIC_PATH, content=json.dumps({**location_fields(layer), "hops": 0}))).status_code
-
-        collapsing.note_result("reg.test", UpstreamDown("no connection"))
-        assert [await status("reg.test"), await status("other.test")] == [404, 202]
-        collapsing.note_result("reg.test", 200)
-        assert await status("reg.test") == 202
-    await asyncio.sleep(30)

@@ -3,15 +3,9 @@
 import asyncio
 import json
 from pathlib import Path
-from unittest.mock import Mock
 
-import httpx
 import pytest
-from starlette.routing import Router
 
-from app.content.digest import Digest
-from app.peer_rpc.calls import PUBLIC_PATH
-from app.peer_rpc.request_collapsing import CollapsingRoutes
 from tests.access.in_process import LocalNode, local_node
 from tests.access.pulls import NOW, gets
 from tests.access.world import ALICE, World
@@ -112,11 +106,3 @@ def test_honest_layer_is_downloaded_once_and_kept(world: World, tmp_path: Path, 
             host.at(path, always(response(500)))
             assert gets(node, "/v2/team/app/manifests/v1?ns=reg.test")
             assert gets(node, blob_in("team/app", layer)) == layer
-
-
-async def test_peer_cannot_have_a_digest_checked_at_another_url() -> None:
-    access, claim = Mock(), {"file_url": "https://own.test/other", "digest": str(Digest.of(b"private"))}
-    transport = httpx.ASGITransport(Router(CollapsingRoutes(Mock(), [], access, Mock()).routes))
-    async with httpx.AsyncClient(transport=transport, base_url="http://peer.test") as peer:
-        reply = await peer.post(PUBLIC_PATH, json={**claim, "hops": 0})
-    assert (reply.status_code, access.mock_calls) == (400, [])

@@ -22,7 +22,7 @@ from app.concurrency.tasks import Tasks
 from app.content.location import FileAtUrl
 from app.content.requester import Requester
 from app.errors import PeerdError, UpstreamDenied, UpstreamDown, UpstreamUnavailable
-from app.upstream.lookup_progress import Probed, note_response
+from app.upstream.hosts import Hosts, Probed
 from tests.support.virtual_time import in_virtual_time
 
 LOCATION = FileAtUrl("http://upstream.test/file", requester=Requester.NODE)
@@ -51,8 +51,9 @@ class Upstream:
 
     def __post_init__(self) -> None:
         self.clock = asyncio.get_running_loop().time
+        self._hosts = Hosts(self.clock)
         self._outages = OutageDetector(
-            self._probe, tasks=self.tasks, ttl_seconds=30, clock=self.clock, peer_delay=lambda: self.peer_delay
+            self._hosts, self._probe, tasks=self.tasks, ttl_seconds=30, peer_delay=lambda: self.peer_delay
         )
 
     async def _probe(self, _location: object, seconds: float) -> Probed:
@@ -62,8 +63,8 @@ class Upstream:
     async def _ask(self) -> str:
         await asyncio.sleep(self.seconds)
         self.ended += 1
-        if not isinstance(self.error, UpstreamDown):
-            note_response()
+        if not isinstance(self.error, UpstreamUnavailable):
+            self._hosts.note_response(LOCATION.host)
         if isinstance(self.error, UpstreamUnavailable):
             raise NoUsableResponse(
                 self.error, is_outage=isinstance(self.error, UpstreamDown) and not self.has_credential
@@ -82,9 +83,9 @@ class Upstream:
 
     async def get_tag(self, client: str = "a") -> tuple[str, float]:
         async def fallback() -> Fallback[str]:
-            return Fallback(_serve_old, MANIFEST_SECONDS, needs_outage=True, is_reusable=False, accepts_silence=True)
+            return Fallback(_serve_old, MANIFEST_SECONDS, needs_outage=True, accepts_silence=True)
 
-        return await self._timed(Waiter("tag", client), fallback)
+        return await self._timed(Waiter(client), fallback)
 
     async def _timed(self, waiter: Waiter, fallback: FindFallback[str]) -> tuple[str, float]:
         began = self.clock()
@@ -191,10 +192,10 @@ async def test_expired_fallback_leaves_the_memory_without_another_request() -> N
 async def test_a_late_answer_does_not_wait_for_the_search_for_a_fallback() -> None:
     clock, location = asyncio.get_running_loop().time, FileAtUrl("http://store.test/file", requester=Requester.NODE)
     async with Tasks() as tasks:
-        outages = OutageDetector(lambda *_: asyncio.sleep(0, Probed.UP), tasks=tasks, ttl_seconds=60, clock=clock)
+        outages = OutageDetector(Hosts(clock), lambda *_: asyncio.sleep(0, Probed.UP), tasks=tasks, ttl_seconds=60)
         began = clock()
         answer = await outages.result_or_fallback(
-            Waiter("key", "client"), location, lambda: asyncio.sleep(2, "late"), lambda: asyncio.sleep(20)
+            Waiter("client"), location, lambda: asyncio.sleep(2, "late"), lambda: asyncio.sleep(20)
         )
     assert (answer, clock() - began) == ("late", pytest.approx(2))
 

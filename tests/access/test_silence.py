@@ -16,7 +16,7 @@ from app.content.location import BlobInRegistry, ManifestInRegistry
 from app.content.requester import Requester
 from app.errors import PeerdError, Unobtainable, UpstreamDown, UpstreamUnavailable
 from app.routes.responses.mirror_timeout import MirrorTimeout
-from app.upstream.lookup_progress import Probed, note_waiting_peer
+from app.upstream.hosts import Hosts, Probed
 from app.upstream.messages import Hop, UpstreamResponse
 from app.upstream.policy.url import UpstreamUrl
 from app.upstream.retry import RetryPolicy
@@ -25,7 +25,7 @@ from tests.support.virtual_time import in_virtual_time
 IMAGE = ManifestInRegistry("reg.test", "team/app", "v1", requester=Requester.NODE)
 BLOB = BlobInRegistry("reg.test", "team/app", Digest.of(b"layer"), requester=Requester.NODE)
 HOP = Hop(UpstreamUrl.parse("https://reg.test/v2/team/app/manifests/v1", Requester.NODE))
-TAG, LAYER = Waiter("tag", "client"), Waiter("layer", "client", has_digest=True)
+TAG, LAYER = Waiter("client"), Waiter("client", has_digest=True)
 HANGS = 30.0
 
 Response = tuple[float, int]
@@ -43,7 +43,9 @@ class Registry:
 
     def __post_init__(self) -> None:
         self._clock = asyncio.get_running_loop().time
-        self._outages = OutageDetector(self._probe, tasks=self.tasks, ttl_seconds=30, clock=self._clock)
+        self._hosts = Hosts(self._clock)
+        self._outages = OutageDetector(self._hosts, self._probe, tasks=self.tasks, ttl_seconds=30)
+        self.replies_of_peer = 0
 
     async def _probe(self, _location: object, seconds: float) -> Probed:
         await asyncio.sleep(0.1 if self.probed is Probed.UP else seconds)
@@ -58,7 +60,7 @@ class Registry:
 
         for _ in range(self.peer_seconds):
             await asyncio.sleep(1)
-            note_waiting_peer()
+            self.replies_of_peer += 1
         budget = RetryPolicy(clock=self._clock).begin()
         try:
             statuses = [(await budget.send(HOP, partial(send, one))).status for one in self.responses]
@@ -66,6 +68,8 @@ class Registry:
             raise NoUsableResponse(error, is_outage=False) from None
         if 500 in statuses:
             raise NoUsableResponse(UpstreamDown("500"), is_outage=True)
+        if statuses:
+            self._hosts.note_response(IMAGE.host)
         return "new"
 
     async def get(self, waiter: Waiter = TAG) -> tuple[str, float]:
@@ -146,6 +150,7 @@ async def test_mirror_timeout_counts_from_the_last_reply_of_a_peer(
     """The registry then hangs, and there is no fallback."""
     registry, clock = Registry(login(HANGS), peer_seconds), asyncio.get_running_loop().time
     authorizer = MagicMock(outages=registry._outages, client_of=lambda _location: LAYER.client)
+    authorizer.facts.peers.activity = lambda _layer: registry.replies_of_peer
     access = ContentAccess(authorizer, *(MagicMock() for _ in range(5)))
     began = clock()
     async with registry.tasks:

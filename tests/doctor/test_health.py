@@ -15,12 +15,14 @@ from app.doctor import bypass_causes, cluster, health
 from app.doctor.dns import WatchedDns
 from app.doctor.finding import warning
 from app.doctor.health import Health
+from app.doctor.registries import UnreachableRegistries
 from app.errors import SourceUnavailable, Unobtainable, UpstreamUnresolved, UpstreamUntrusted
 from app.observability.metrics import FINDING_KINDS, Metrics
 from app.peer_rpc.reports import NodeReport
 from app.pull_tracker.record import Bytes, Pull
 from app.settings import load_settings
 from app.swarm.client.peer_client import NotConnected
+from app.upstream.hosts import Hosts
 from app.upstream.policy.url import Address
 from peerd_gossip import Member, MemberState
 
@@ -72,6 +74,7 @@ def node(dns: WatchedDns) -> Health:
         gossip=gossip,
         cache=cache,
         dns=dns,
+        registries=UnreachableRegistries(Hosts(float), bool),
         metrics=Metrics("b"),
         disk=asyncio.to_thread,
     )

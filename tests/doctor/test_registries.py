@@ -3,11 +3,14 @@
 import json
 import ssl
 from collections.abc import Iterator
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
 
-from app.doctor.registries import REMEMBERED_SECONDS, UnreachableRegistries
+from app.content.requester import Requester
+from app.doctor.finding import Finding
+from app.doctor.registries import UnreachableRegistries
 from app.errors import (
     UpstreamBlocked,
     UpstreamDenied,
@@ -18,6 +21,8 @@ from app.errors import (
     UpstreamUnresolved,
     UpstreamUntrusted,
 )
+from app.upstream.hosts import KNOWN_SECONDS, Hosts
+from app.upstream.messages import Hop, UpstreamResponse
 from tests.support.clock import Clock
 from tests.support.made import digest_of
 from tests.support.nodes import Node, running_alone, running_nodes
@@ -31,12 +36,22 @@ def caused(error: UpstreamError, cause: OSError) -> UpstreamError:
     return error
 
 
-def after(*results: int | UpstreamError, clock: Clock | None = None) -> UnreachableRegistries:
-    registries = UnreachableRegistries(clock or Clock())
+async def note(hosts: Hosts, result: int | UpstreamError, registry: str = "docker.io") -> None:
+    async def request() -> tuple[Hop | None, UpstreamResponse]:
+        if isinstance(result, UpstreamError):
+            raise result
+        return None, UpstreamResponse(result, {})
+
+    with suppress(UpstreamError):
+        await hosts.watch(registry, Requester.NODE, request())
+
+
+async def findings_after(*results: int | UpstreamError) -> list[Finding]:
+    registries = UnreachableRegistries(hosts := Hosts(Clock()), bool)
     registries.note_client("registry-1.docker.io")
     for result in results:
-        registries.note_result("docker.io", result)
-    return registries
+        await note(hosts, result)
+    return registries.findings()
 
 
 @pytest.mark.parametrize(
@@ -52,37 +67,48 @@ def after(*results: int | UpstreamError, clock: Clock | None = None) -> Unreacha
         (502, "5xx"),
     ],
 )
-def test_finding_names_the_cause_but_quotes_no_error(result: int | UpstreamError, cause: str) -> None:
-    (finding,) = after(result).findings()
+async def test_finding_names_the_cause_but_quotes_no_error(result: int | UpstreamError, cause: str) -> None:
+    (finding,) = await findings_after(result)
     assert (finding.subject, cause in finding.seen, "secret" in finding.line) == ("docker.io", True, False)
 
 
 @pytest.mark.parametrize("result", [200, 404, 501, UpstreamDenied("no", status=401)])
-def test_response_ends_the_finding(result: int | UpstreamError) -> None:
-    assert after(502, result).findings() == []
+async def test_response_ends_the_finding(result: int | UpstreamError) -> None:
+    assert await findings_after(502, result) == []
 
 
-def test_busy_node_changes_nothing() -> None:
+async def test_busy_node_changes_nothing() -> None:
     busy = UpstreamUnavailable("too many requests wait", retry_after_seconds=1)
-    assert (len(after(busy).findings()), len(after(502, busy).findings())) == (0, 1)
+    assert (len(await findings_after(busy)), len(await findings_after(502, busy))) == (0, 1)
 
 
-def test_rate_limit_is_one_finding_until_the_next_response() -> None:
+async def test_rate_limit_is_one_finding_until_the_next_response() -> None:
     limited = UpstreamLimited("429 for team/secret", retry_after_seconds=1)
-    (finding,) = after(502, limited).findings()
+    (finding,) = await findings_after(502, limited)
     assert (finding.subject, "rate-limiting" in finding.seen, "secret" in finding.line) == ("docker.io", True, False)
-    assert after(limited, 200).findings() == []
+    assert await findings_after(limited, 200) == []
 
 
-def test_finding_needs_a_recent_failure_and_a_recent_client() -> None:
-    clock = Clock(0.0)
-    only_wanted, only_failed = after(502, clock=clock), after(502, clock=clock)
-    clock.now = REMEMBERED_SECONDS - 1
-    only_wanted.note_client("docker.io")
-    only_failed.note_result("docker.io", 502)
-    assert len(only_wanted.findings()) == len(only_failed.findings()) == 1
-    clock.now = REMEMBERED_SECONDS + 1
-    assert only_wanted.findings() == only_failed.findings() == []
+@pytest.mark.parametrize("is_client_recent", [False, True])
+async def test_finding_needs_a_recent_failure_and_a_recent_client(is_client_recent: bool) -> None:
+    registries = UnreachableRegistries(hosts := Hosts(clock := Clock(0.0)), bool)
+    registries.note_client("docker.io")
+    await note(hosts, 502)
+    clock.now = KNOWN_SECONDS - 1
+    if is_client_recent:
+        registries.note_client("docker.io")
+    else:
+        await note(hosts, 502)
+    assert len(registries.findings()) == 1
+    clock.now = KNOWN_SECONDS + 1
+    assert registries.findings() == []
+
+
+async def test_unlisted_registry_is_not_named() -> None:
+    registries = UnreachableRegistries(hosts := Hosts(Clock()), "docker.io".__eq__)
+    registries.note_client("secret.test")
+    await note(hosts, 502, "secret.test")
+    assert registries.findings() == []
 
 
 @pytest.mark.system

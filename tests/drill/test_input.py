@@ -13,7 +13,7 @@ from app.drill import json_objects, workloads
 from app.drill.json_objects import objects_in
 from app.drill.workloads import Inventory, Workload, inventory_of
 from app.errors import BadRequest
-from app.upstream import Credential
+from app.upstream.auth.credentials import Credential
 from tests.drill.kubectl import Object, node, owned, pod, printed, secret, secret_with
 
 APP = "reg.test/team/app:v1"

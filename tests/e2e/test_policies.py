@@ -122,7 +122,7 @@ class TestCompanyCluster:
         wait_for_ready_pods(2)
 
     def test_uninstall(self, cluster: Cluster, peerd: Installation) -> None:
-        cluster.follow("docs/emergencies.md", '"peerd": null')
+        cluster.follow("docs/emergencies.md", '"nodeName": null')
         peerd.wait_for_rollout()
         assert all(node.mirror_files() for node in cluster.nodes)
         assert "skipped" not in cluster.shell("helm uninstall peerd")

@@ -14,9 +14,9 @@ from app.observability.metrics import Metrics
 from app.peer_rpc.access_facts import FactsClient
 from app.peer_rpc.documents import Document
 from app.peer_rpc.nodes import OtherNodes
-from app.peer_rpc.request_collapsing import PeerCollapser
-from app.swarm.client import Peers
-from app.swarm.policy import Bitfields, Delays, LiveMembers, Ranking, chunk_hash
+from app.peer_rpc.turns import Turns
+from app.swarm.client import Declined, Peers
+from app.swarm.policy import Bitfields, Delays, LiveMembers, Ranking, Reply, ReplyKind, chunk_hash
 from peerd_gossip import Member
 from tests.swarm.members import Gossip, members
 
@@ -53,6 +53,8 @@ def served_by(routes: Sequence[Route]) -> Respond:
     async def respond(request: PeerRequest) -> bytes:
         async with httpx.AsyncClient(transport=httpx.ASGITransport(Router(routes))) as client:
             response = await client.post(f"http://node.test{request.path}", content=request.body)
+        if response.status_code in (202, 404):
+            raise Declined(Reply(ReplyKind.COMING if response.status_code == 202 else ReplyKind.LACKS))
         return response.raise_for_status().content
 
     return respond
@@ -90,8 +92,9 @@ class AskingNode:
         self.ranking = Ranking(asyncio.get_running_loop().time, rng)
         self.peers = Peers(gossip, self.client, self.ranking, Bitfields(rng), metrics=Metrics(me.name))
         self.others = OtherNodes(gossip, self.client)
-        self.collapser = PeerCollapser(lambda: self.live_members, self.client, self.ranking)
-        self.facts = FactsClient(self.peers, lambda: self.live_members, self.client, self.others, self.collapser)
+        clock = asyncio.get_running_loop().time
+        self.turns = Turns(lambda: self.live_members, gossip.member, self.client, self.ranking, clock)
+        self.facts = FactsClient(self.peers, lambda: self.live_members, self.client, self.others, self.turns)
 
 
 def last_owner_first(count: int, text: str) -> list[Member]:

@@ -105,6 +105,7 @@ DOCUMENTS: list[Document] = [
     documents.TagAnswer(SCOPE.identity),
     held_blobs.WantedBlobs("abcd", "reg.test", ()),
     held_blobs.HeldBlobs(()),
+    documents.Turn("topic", "node-1"),
     documents.KeptScope("abcd"),
     documents.PageFound(is_page=True),
     documents.ReplacedFile("abcd", "url:1"),

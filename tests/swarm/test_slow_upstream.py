@@ -1,20 +1,16 @@
-"""A registry that takes seconds to answer: one node waits for it on behalf of all, and says so."""
+"""A registry that takes seconds to answer: the first node waits for it, and the others for that node."""
 
 import asyncio
 import json
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
-from cachetools import LRUCache
-from starlette.requests import Request
 
 from app.content.digest import Digest
-from app.peer_rpc.request_collapsing import ASK_AGAIN_SECONDS, _answering
 from app.swarm.client.peer_client import CALL_SECONDS
 from tests.conftest import Cluster
 from tests.support.nodes import PATIENT
 from tests.support.origin import Origin, file
-from tests.support.virtual_time import in_virtual_time
 from tests.upstream.conversation import Asked, Wire
 
 TYPE = "application/vnd.oci.image.manifest.v1+json"
@@ -37,31 +33,4 @@ def test_slow_registry_sends_a_manifest_once_for_all_nodes(cluster: Cluster, ori
             assert (reply.status, reply.body) == (200, MANIFEST)
     methods = [asked.method for asked in origin.asked_for(PATH)]
     assert methods.count("HEAD") == len(nodes), "one for each pull"
-    assert methods.count("GET") <= 2, "for its own client, and for all other nodes"
-
-
-class Upstream:
-    """Answers after some seconds, and counts its requests."""
-
-    def __init__(self, seconds: float) -> None:
-        self.asked = 0
-        self._seconds = seconds
-
-    async def answer(self, _question: object) -> bytes:
-        self.asked += 1
-        await asyncio.sleep(self._seconds)
-        return b"answer"
-
-
-def question() -> tuple[Request, bytes]:
-    return Request({"type": "http"}), json.dumps({"registry": "reg.test", "repository": "team/app", "hops": 0}).encode()
-
-
-@in_virtual_time
-async def test_response_is_202_while_upstream_is_slow() -> None:
-    upstream = Upstream(2.5 * ASK_AGAIN_SECONDS)
-    handler = _answering(upstream.answer, LRUCache(1))
-    for asked in (1, 2):
-        statuses = [(await handler(*question())).status_code for _ in range(3)]
-        assert statuses == [202, 202, 200]
-        assert upstream.asked == asked
+    assert methods.count("GET") == 1

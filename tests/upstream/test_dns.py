@@ -3,6 +3,7 @@
 import asyncio
 import socket
 import threading
+import time
 from collections.abc import Sequence
 from ipaddress import ip_address
 
@@ -11,6 +12,7 @@ import uvloop
 
 from app.concurrency.tasks import Tasks
 from app.errors import UpstreamDown, UpstreamUnavailable
+from app.upstream.hosts import Hosts
 from app.upstream.policy.dns import AFTER_SILENCE_SECONDS, LOOKUPS_MAX, TIMEOUT_SECONDS, DnsLookups, resolve
 from app.upstream.policy.url import Address
 from tests.support.virtual_time import in_virtual_time
@@ -51,7 +53,7 @@ async def seconds_to_fail(lookups: DnsLookups, host: str) -> float:
 async def test_silent_dns_costs_one_long_wait() -> None:
     dns = SystemDns("a.test")
     async with Tasks() as tasks:
-        lookups = DnsLookups(dns, tasks)
+        lookups = DnsLookups(dns, tasks, Hosts(time.monotonic))
         assert await seconds_to_fail(lookups, "a.test") == TIMEOUT_SECONDS
         assert await seconds_to_fail(lookups, "a.test") == 0
         assert dns.asked == ["a.test"]
@@ -63,7 +65,7 @@ async def test_silent_dns_costs_one_long_wait() -> None:
 @in_virtual_time
 async def test_lookup_outlasts_the_request_that_started_it() -> None:
     async with Tasks() as tasks:
-        lookups = DnsLookups(SystemDns("a.test"), tasks)
+        lookups = DnsLookups(SystemDns("a.test"), tasks, Hosts(time.monotonic))
         with pytest.raises(TimeoutError):
             await asyncio.wait_for(lookups.addresses("a.test", 443), 5)
         assert await seconds_to_fail(lookups, "a.test") == TIMEOUT_SECONDS - 5
@@ -73,7 +75,7 @@ async def test_lookup_outlasts_the_request_that_started_it() -> None:
 async def test_first_request_after_a_repair_succeeds() -> None:
     dns = SystemDns("a.test")
     async with Tasks() as tasks:
-        lookups = DnsLookups(dns, tasks)
+        lookups = DnsLookups(dns, tasks, Hosts(time.monotonic))
         await seconds_to_fail(lookups, "a.test")
         await asyncio.sleep(SILENT_SECONDS)
         dns.silent.clear()
@@ -84,7 +86,7 @@ async def test_first_request_after_a_repair_succeeds() -> None:
 async def test_third_name_server_is_waited_for_again_after_a_failure() -> None:
     dns = SystemDns("a.test", seconds=10.1)
     async with Tasks() as tasks:
-        lookups = DnsLookups(dns, tasks)
+        lookups = DnsLookups(dns, tasks, Hosts(time.monotonic))
         await seconds_to_fail(lookups, "a.test")
         await asyncio.sleep(SILENT_SECONDS)
         dns.silent.clear()
@@ -96,7 +98,7 @@ async def test_third_name_server_is_waited_for_again_after_a_failure() -> None:
 @in_virtual_time
 async def test_silent_name_does_not_shorten_the_wait_for_others() -> None:
     async with Tasks() as tasks:
-        lookups = DnsLookups(SystemDns("a.test", seconds=5), tasks)
+        lookups = DnsLookups(SystemDns("a.test", seconds=5), tasks, Hosts(time.monotonic))
         await seconds_to_fail(lookups, "a.test")
         await asyncio.sleep(SILENT_SECONDS)
         assert await lookups.addresses("b.test", 443) == ADDRESSES
@@ -114,7 +116,7 @@ async def test_immediate_failure_does_not_shorten_the_next_wait(code: int) -> No
         return ADDRESSES
 
     async with Tasks() as tasks:
-        lookups = DnsLookups(dns, tasks)
+        lookups = DnsLookups(dns, tasks, Hosts(time.monotonic))
         await seconds_to_fail(lookups, "a.test")
         assert await lookups.addresses("a.test", 443) == ADDRESSES
 
@@ -123,7 +125,7 @@ async def test_immediate_failure_does_not_shorten_the_next_wait(code: int) -> No
 async def test_too_many_lookups_are_not_an_outage() -> None:
     names = [f"{number}.test" for number in range(LOOKUPS_MAX)]
     async with Tasks() as tasks:
-        lookups = DnsLookups(SystemDns(*names), tasks)
+        lookups = DnsLookups(SystemDns(*names), tasks, Hosts(time.monotonic))
         await asyncio.gather(*(seconds_to_fail(lookups, name) for name in names))
         with pytest.raises(UpstreamUnavailable, match="other names") as refusal:
             await lookups.addresses("a.test", 443)
@@ -139,7 +141,7 @@ async def test_name_without_addresses() -> None:
 
     async with Tasks() as tasks:
         for dns in (unknown, FakeDns([])):
-            assert await seconds_to_fail(DnsLookups(dns, tasks), "a.test") == 0
+            assert await seconds_to_fail(DnsLookups(dns, tasks, Hosts(time.monotonic)), "a.test") == 0
 
 
 def test_blocked_lookups_hold_up_neither_other_lookups_nor_connections(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -7,7 +7,6 @@ import pytest
 from app.content.location import Login, ManifestInRegistry
 from app.content.pull_token import PullToken
 from app.errors import LoginWanted, PeerdError, UpstreamDenied, UpstreamDown
-from app.upstream.lookup_progress import LookupProgress, follow
 from tests.support.ports import free_port
 from tests.upstream.conversation import response
 from tests.upstream.registry import BLOB, Registry, TokenServer, basic, blob, manifest
@@ -64,15 +63,16 @@ async def test_challenge_is_remembered_for_a_minute(with_tokens, time) -> None:
     assert [one.authorization for one in store.asked] == expected
 
 
-async def test_remembered_challenge_is_no_sign_of_life(with_tokens, time) -> None:
-    """Otherwise each new pull would restart the wait for a registry that hangs."""
+async def test_challenge_is_no_sign_of_life(with_tokens) -> None:
+    """Otherwise each new pull would restart the wait for a registry whose logins hang."""
     source, _, _ = await with_tokens(TokenServer(), Registry(accepts=TOKENS))
-    follow(progress := LookupProgress(time))
+    outage = source.hosts.keep(NAME).outage
     for _ in range(2):
         with pytest.raises(LoginWanted):
             await source.manifest_stat(BEFORE_LOGIN)
-        time.now += 10
-    assert progress.responded_at == 0
+    assert source.hosts.get(NAME).outage is outage
+    await source.manifest_stat(beginning())
+    assert source.hosts.get(NAME).outage is not outage
 
 
 async def test_challenge_is_forgotten_if_its_token_server_is_down(with_tokens) -> None:
@@ -151,7 +151,7 @@ async def test_login_that_is_taken_over_keeps_its_age(with_tokens, time) -> None
     source, _, _ = await with_tokens(TokenServer(accepts=SECRET), Registry(accepts=TOKENS))
     await source.manifest_stat(beginning(pull_token(1)))
     time.now += 8
-    assert await source.login_age_seconds(blob(NAME, authorization=pull_token(2))) == pytest.approx(8)
+    assert await source.registries.login_age_seconds(blob(NAME, authorization=pull_token(2))) == pytest.approx(8)
 
 
 @pytest.mark.parametrize("status", [401, 429, 503])

@@ -16,7 +16,7 @@ from app.content.requester import Requester
 from app.errors import ContentUnknown, LoginWanted, UpstreamDenied, UpstreamDown, UpstreamForbidden, UpstreamUntrusted
 from app.settings import Address
 from app.upstream.config import UpstreamConfig
-from app.upstream.lookup_progress import Probed
+from app.upstream.hosts import Probed
 from app.upstream.retry import RetryPolicy
 from app.upstream.source import UpstreamSource
 from tests.support.origin import always
@@ -271,7 +271,7 @@ async def test_headers_are_not_used_without_credentials_of_the_node(hosts: Hosts
     source = await hosts.open('header = { x-key = "secret" }')
     with pytest.raises((UpstreamDenied, ContentUnknown)):
         await pull(source)
-    assert await source.node_secret(blob(NAME)) is None
+    assert await source.registries.node_secret(blob(NAME)) is None
     assert {one.headers.get("x-key") for one in hosts.cache.asked} == {None}
     assert not hosts.registry.asked
 
@@ -289,7 +289,7 @@ async def test_headers_are_credentials_of_the_node(hosts: Hosts, tmp_path: Path)
     hosts.scripts["cache"] = Registry(accepts={PASSWORD})
     source = await hosts.open(f'header = {{ authorization = "{PASSWORD}" }}', auth_file=auth)
     await pull(source)
-    assert await source.node_secret(blob(NAME)) is not None
+    assert await source.registries.node_secret(blob(NAME)) is not None
     with pytest.raises(UpstreamDenied):
         await source.stat(blob(NAME))
     assert not hosts.registry.asked

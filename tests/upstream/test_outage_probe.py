@@ -2,7 +2,7 @@
 
 import pytest
 
-from app.upstream.lookup_progress import Probed
+from app.upstream.hosts import Probed
 from tests.upstream.conversation import reset, response
 from tests.upstream.registry import Registry, TokenServer, basic, blob
 

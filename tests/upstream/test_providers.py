@@ -237,7 +237,7 @@ class TestLogins:
         source = await open_source(plugin.added_to(configured(server.port)))
         with nullcontext() if is_public else pytest.raises(NodeNotLoggedIn):
             await source.stat(of_node(blob("example.local")))
-        await source.renew_login(blob("example.local"))
+        await source.registries.renew_login(blob("example.local"))
         faults = [one.partition(":")[0] for one in source.providers.faults()]
         assert faults == ([] if is_public else ["no password for example.local"])
 
@@ -254,7 +254,7 @@ class TestLogins:
         assert not list(source.providers.faults())
 
         await asyncio.to_thread(output.write_text, response(PASSWORDS, cacheKeyType="Image"))
-        await source.renew_login(blob("example.local"))
+        await source.registries.renew_login(blob("example.local"))
         assert (await source.stat(of_node(blob("example.local")))).size == len(BLOB)
         assert len(plugin.requests()) == 1
 
@@ -264,7 +264,7 @@ class TestLogins:
         plugin.prints(response(PASSWORDS, cacheDuration="1s"))
         server = await serve(Registry(CHALLENGE, set()))
         source = await open_source(plugin.added_to(configured(server.port)))
-        await source.renew_login(blob("example.local"))
+        await source.registries.renew_login(blob("example.local"))
         for kind in (LoginDenied, NodeNotLoggedIn):
             server.asked.clear()
             with pytest.raises(UpstreamDenied) as refusal:
@@ -282,7 +282,7 @@ class TestLogins:
             with pytest.raises(UpstreamDenied) as refusal:
                 await source.stat(of_node(blob("example.local")))
             assert refusal.type is kind
-            assert await source.can_log_in(blob("example.local")) is bool(file)
+            assert await source.registries.can_log_in(blob("example.local")) is bool(file)
 
     async def test_password_follows_an_expired_secret_and_is_not_the_clients(
         self, plugin: Plugin, serve: Callable, open_source: Callable, auth: Path
@@ -291,7 +291,7 @@ class TestLogins:
         tokens = await serve(TokenServer(accepts=basic("cloud")))
         server = await serve(Registry(f'Bearer realm="{tokens.url}/token"', {"Bearer token-2"}))
         source = await open_source(plugin.added_to(configured(server.port, auth)))
-        await source.renew_login(blob("example.local"))
+        await source.registries.renew_login(blob("example.local"))
         assert (await source.stat(of_node(blob("example.local")))).size == len(BLOB)
         with pytest.raises(UpstreamDenied):
             await source.stat(blob("example.local"))

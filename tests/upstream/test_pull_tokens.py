@@ -20,7 +20,7 @@ async def test_each_pull_logs_in_once_and_only_at_the_token_server(with_tokens, 
         time.now += 10
     assert [one.authorization for one in server.asked] == [SECRET, SECRET]
     assert {one.authorization for one in store.asked} == {None, *registry.accepts}
-    assert [await source.login_age_seconds(one) for one in (FIRST, SECOND)] == pytest.approx([30, 10])
+    assert [await source.registries.login_age_seconds(one) for one in (FIRST, SECOND)] == pytest.approx([30, 10])
 
 
 @pytest.mark.parametrize(("expires_in", "seconds"), [(300, 280), (None, 3500), (86400, 3500)])

@@ -12,7 +12,7 @@ import pytest
 
 from app.content.byte_range import ByteRange
 from app.errors import PeerdError, TooManyConnections
-from app.upstream.lookup_progress import Probed
+from app.upstream.hosts import Probed
 from app.upstream.source import UpstreamSource
 from tests.support.origin import always, then_close
 from tests.support.waiting import until

@@ -4,7 +4,7 @@ import pytest
 
 from app.errors import UpstreamForbidden
 from app.settings import load_settings
-from app.upstream import RegistryNames, upstream_config
+from app.upstream.config import RegistryNames, upstream_config
 
 HUB = "huggingface.co"
 

@@ -73,13 +73,11 @@ async def test_each_repository_gets_its_own_token(with_tokens) -> None:
     ]
 
 
-async def test_token_without_permission_is_replaced_only_after_a_while(with_tokens, time) -> None:
+async def test_new_permission_works_at_the_next_request(with_tokens) -> None:
     registry = Registry(accepts={"Bearer token-2"})
     source, _, server = await with_tokens(TokenServer(), registry, parameters=',error="insufficient_scope"')
-    for _ in range(3):
-        with pytest.raises(UpstreamDenied):
-            await source.stat(blob("example.local"))
-        time.now += 7
+    with pytest.raises(UpstreamDenied):
+        await source.stat(blob("example.local"))
     assert len(server.asked) == 1
     assert (await source.stat(blob("example.local"))).size == len(BLOB)
 
@@ -266,7 +264,7 @@ async def test_password_is_rejected_only_by_401_to_a_login_without_scope(
         await wire.send(response(401) if "scope=" in asked.target else without_scope)
 
     source, _, _ = await with_tokens(tokens, Registry(accepts={"Bearer token-1"}))
-    assert await source.rejects_password(blob("example.local", authorization=BOB)) is is_rejected
+    assert await source.registries.rejects_password(blob("example.local", authorization=BOB)) is is_rejected
 
 
 @pytest.mark.parametrize(

@@ -3,8 +3,6 @@
 A keeper runs a `DryRun` to find out which clients could get its copy; see `readiness`. The new node's only peer is then
 this keeper, so the keeper's own facts decide. If one is missing, it first stores what the peers know, so the result
 holds when they are gone.
-
-`app.drill` uses `OnNewNode`, whose peers are all nodes of the cluster.
 """
 
 import asyncio
@@ -14,14 +12,13 @@ from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Any, Final
 
-from app.access.checks.authorizer import Authorizer
 from app.access.checks.fallbacks import Fallbacks
-from app.access.outages import Fallback, FindFallback, NoUsableResponse, OutageDetector, Waiter
+from app.access.outages import FindFallback, NoUsableResponse, OutageDetector, Waiter
 from app.access.records.local import PUBLIC_MS
 from app.access.records.peers import Question
 from app.access.records.principals import PROVIDER_USER, TOKEN_USER
 from app.access.records.store import now_ms
-from app.access.request import AccessRequest, ContentVersion, KeptTag, StaleKind, UpstreamLookup
+from app.access.request import AccessRequest, KeptTag, StaleKind
 from app.access.rules.decision import Allowed, Decision, Denied, Identity, Knowledge, Principals, decide
 from app.access.rules.facts import (
     KEPT_AS_PUBLIC,
@@ -39,8 +36,7 @@ from app.content.location import Requested
 from app.content.names import Name
 from app.content.requester import Requester
 from app.errors import PeerdError, UpstreamDown
-from app.response_date import ResponseDate
-from app.upstream.lookup_progress import Probed
+from app.upstream.hosts import Hosts, Probed
 
 # ruff: noqa: ARG002 -- the arguments are those of the base classes
 
@@ -84,7 +80,11 @@ class DryRun(Fallbacks):
         )
         return self._is_of_image and self.policy.guards_digests and are_public and not self.has_undated
 
-    def served_stale(self, kind: StaleKind, what: object, response_date: ResponseDate, reason: PeerdError) -> None:
+    async def kept_version(self, tag: Name) -> KeptTag | None:
+        """Return None, so that tags are resolved from this copy alone, and not from other keepers."""
+        return None
+
+    def served_stale(self, kind: StaleKind, what: object, seen_at: float, reason: PeerdError) -> None:
         """Count and log nothing, because a dry run serves no real client."""
 
     async def _consult(self, request: AccessRequest[Any], key: ContentKey) -> Knowledge:
@@ -151,57 +151,11 @@ class DryRun(Fallbacks):
         return next((one for one in decisions if isinstance(one, Allowed)), Denied.UNKNOWN)
 
 
-@dataclass(eq=False, repr=False)
-class OnNewNode(Fallbacks):
-    """Decides as a node that has just joined the cluster would, and records no use.
-
-    `has_denied` says whether a request has found no fallback that its client may read.
-    """
-
-    has_denied: bool = False
-
-    async def find[T](
-        self, request: AccessRequest[T], lookup: UpstreamLookup[T]
-    ) -> Fallback[ContentVersion[T]] | Denied:
-        """See `Fallbacks`. A fallback that is not reusable only raises an error."""
-        found = await super().find(request, lookup)
-        self.has_denied |= isinstance(found, Denied) or not found.is_reusable
-        return found
-
-    def served_stale(self, kind: StaleKind, what: object, response_date: ResponseDate, reason: PeerdError) -> None:
-        """Count and log nothing, because no real client is served."""
-
-    async def _consult(self, request: AccessRequest[Any], key: ContentKey) -> Knowledge:
-        """Leave out what this node would not send to a peer, such as its own access and its 404s."""
-        known = await super()._consult(request, key)
-        return replace(known, facts=Facts(filter(known.facts.is_for_peers, known.facts)))
-
-    async def _serve[T](
-        self,
-        request: AccessRequest[T],
-        lookup: UpstreamLookup[T],
-        identity: Identity,
-        version: ContentVersion[T],
-        known: Knowledge,
-        allowed: Allowed,
-        reason: PeerdError,
-    ) -> ContentVersion[T]:
-        return version
-
-
-class OfflineAuthorizer(Authorizer):
-    """The authorizer for a dry run."""
-
-    async def kept_version(self, tag: Name) -> KeptTag | None:
-        """Return None, so that the dry run resolves tags from this copy alone, and not from other keepers."""
-        return None
-
-
 class EndlessOutage(OutageDetector):
     """Treats upstream as always down."""
 
     def __init__(self) -> None:
-        super().__init__(lambda *_: asyncio.sleep(0, Probed.DOWN), tasks=Tasks(), ttl_seconds=0.0, clock=time.monotonic)
+        super().__init__(Hosts(time.monotonic), lambda *_: asyncio.sleep(0, Probed.DOWN), tasks=Tasks(), ttl_seconds=0)
 
     async def result_or_fallback[T](
         self, waiter: Waiter, location: Requested, ask: Callable[[], Awaitable[T]], find_fallback: FindFallback[T]

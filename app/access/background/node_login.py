@@ -44,7 +44,7 @@ class NodeLogin:
 
     async def renew(self, image: ManifestInRegistry) -> None:
         """Wait for a password from the kubelet's credential provider, before this node downloads an image."""
-        await self._context.upstream.renew_login(image)
+        await self._context.upstream.registries.renew_login(image)
 
     async def roles(self, image: ManifestInRegistry, *, is_missing: bool) -> list[ClientRole]:
         """Return the kinds of client to simulate in a dry run of a kept image, the least privileged first.
@@ -62,7 +62,17 @@ class NodeLogin:
         if is_missing:
             await self._facts.replication.exchange_with_keepers(scope, as_keeper=True)
             await self._facts.record_login(own, own.client, now_ms())
-        return [anybody, ClientRole(ClientGroup.NODES, as_node=own), ACCEPTED_BEFORE]
+        of_nodes = [ClientRole(ClientGroup.NODES, as_node=own)] if await self.has_credential(image) else []
+        return [anybody, *of_nodes, ACCEPTED_BEFORE]
+
+    async def has_credential(self, image: ManifestInRegistry) -> bool:
+        """Return whether this node has a credential for an image, and not just for other repositories of its registry.
+
+        A credential that the repository has allowed before still counts after a denial, so that its revocation shows.
+        """
+        known, node = self._facts.of(scope_of(image)), await self._context.node_identity(image)
+        is_for_others = known.denies(THIS_NODE) and not known.was_allowed(THIS_NODE)
+        return node is not None and node.is_own_node_credential and not is_for_others
 
     async def note_accepted(self, image: ManifestInRegistry) -> None:
         """After upstream has served an image to this node, end any recorded denial of the node credential.
@@ -81,13 +91,13 @@ class NodeLogin:
         `is_missing` says that upstream responds with 404 for the image. Registries also send a 404 for private images
         to clients that are not logged in. So in that case, only a credential for the image's own registry counts.
         """
-        if await self._context.upstream.can_log_in(image):
+        if await self._context.upstream.registries.can_log_in(image):
             return True
         if not is_missing and (not self._policy.guards_digests or await self._context.node_identity(image)):
             return True
         if await self._authorizer.fallbacks.was_granted(self._requests.manifest(image)[0], ANONYMOUS):
             return True
-        await self._context.upstream.note_login_needed(image)
+        await self._context.upstream.registries.note_login_needed(image)
         return False
 
     async def follow_passwords(self, interval_seconds: float) -> None:
@@ -109,12 +119,10 @@ class NodeLogin:
 
         A pull that has met a rate limit causes no further request.
         """
-        if image.authorization is not None and not self._is_spared(image):
+        failure = self._authorizer.outages.failure_of_pull(self._authorizer.client_of(image), image)
+        if image.authorization is not None and failure is None:
             with suppress(asyncio.QueueFull):
                 self._pulls.put_nowait(replace(image, authorization=None))
-
-    def _is_spared(self, image: ManifestInRegistry) -> bool:
-        return self._authorizer.outages.is_sparing(self._authorizer.client_of(image), image)
 
     async def follow_pulls(self) -> None:
         """Record a verdict on the node credential in each private repository that pods pull. Runs until cancelled.
@@ -138,13 +146,13 @@ class NodeLogin:
         decision = decide(Knowledge(content=content, facts=known), Principals(node.presented))
         if isinstance(decision, Allowed) and not known.denies(THIS_NODE):
             return
-        if decision is Denied.CREDENTIAL and not await upstream.awaits_provider(image):
+        if decision is Denied.CREDENTIAL and not await upstream.registries.awaits_provider(image):
             return  # The current password has been tried.
-        await upstream.renew_login(image)
-        if await upstream.can_log_in(image):
+        await upstream.registries.renew_login(image)
+        if await upstream.registries.can_log_in(image):
             await self._ask(image, own)
         else:
-            await upstream.note_login_needed(image)
+            await upstream.registries.note_login_needed(image)
 
     async def _is_denied(self, own: AccessRequest[None]) -> bool:
         return any(map(self._facts.of(own.scope).denies, (await self._facts.principals(own, own.client)).current))

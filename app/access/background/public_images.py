@@ -8,13 +8,12 @@ that containerd had from another image.
 
 import asyncio
 import logging
-from contextlib import suppress
 
 from app.access.background.skipped_layers import SkippedParts
 from app.access.checks.requests import Requests
-from app.access.records.peers import Question
 from app.access.rules.decision import is_refusal
 from app.access.rules.facts import IMPORTER, PUBLIC, content_id
+from app.concurrency.timeouts import sleep_until_set
 from app.containerd.store.inventory import SharedImage
 from app.content.location import BlobInRegistry, ManifestInRegistry
 from app.errors import PeerdError
@@ -46,9 +45,7 @@ class PublicImages:
         while True:
             self._changed.clear()
             await self.check()
-            with suppress(TimeoutError):
-                async with asyncio.timeout(RETRY_SECONDS):
-                    await self._changed.wait()
+            await sleep_until_set(self._changed, RETRY_SECONDS)
 
     async def check(self) -> None:
         """Find out which of containerd's images are public.
@@ -85,11 +82,7 @@ class PublicImages:
         if self._facts.of(request.scope).shown(content, IMPORTER):  # This is the copy of an imported image.
             return False
         if not self._authorizer.is_confirmed(request):
-            await self._facts.learn_from_peer(Question(request.scope, lookup.key, part.host))
-        try:
-            if not self._authorizer.is_confirmed(request):
-                await self._authorizer.ask_if_public(request, lookup)
-        except PeerdError as error:
-            if not is_refusal(error):
-                raise
+            error = await self._authorizer.learn(request, lookup)
+            if error is not None and not is_refusal(error):
+                raise error
         return self._facts.of(request.scope).shown(content, PUBLIC) is not None

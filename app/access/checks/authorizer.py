@@ -8,7 +8,7 @@ response. The result is a version of the content, which the caller then opens.
 import asyncio
 import time
 from collections.abc import Hashable, Iterable, Mapping
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any
@@ -18,20 +18,11 @@ from app.access.checks.refusals import Refusals, schemes_of
 from app.access.outages import ANONYMOUS_SECONDS, MANIFEST_SECONDS, NoUsableResponse, OutageDetector, Waiter
 from app.access.records.check_cache import Authorized, CheckCache
 from app.access.records.cluster import ClusterFacts
-from app.access.records.peers import Question
+from app.access.records.peers import NoPeers, Question
 from app.access.records.store import now_ms
-from app.access.request import (
-    AccessRequest,
-    ContentVersion,
-    Inconclusive,
-    Kept,
-    KeptTag,
-    UpstreamLookup,
-    WrongSize,
-    check_size,
-)
+from app.access.request import AccessRequest, ContentVersion, Inconclusive, Kept, UpstreamLookup, WrongSize, check_size
 from app.access.rules.decision import ANONYMOUS, Identity, Knowledge, current_proof, is_refusal, is_unanswered
-from app.access.rules.facts import DENYING, PUBLIC, SOME_CREDENTIAL, UNDATED, Facts, content_id
+from app.access.rules.facts import DENYING, PUBLIC, SOME_CREDENTIAL, UNDATED, content_id
 from app.access.rules.policy import AccessPolicy
 from app.content.location import Attempt, BlobInRegistry, FileAtUrl, Login, ManifestInRegistry
 from app.content.names import Name
@@ -94,20 +85,17 @@ class Authorizer:
             PeerdError: the errors of `UpstreamLookup.true_size`.
         """
         # This comes before the node credential, which may run a credential helper.
-        if (version := await self._known(request, lookup, dict.fromkeys((request.client, ANONYMOUS)))) is not None:
+        if version := await self._known(request, lookup, dict.fromkeys((request.client, ANONYMOUS))):
             return version
         request = await with_node_credential(request, lookup)
-        if (
-            version := await self._known(request, lookup, (one for one in request.identities if one.is_node))
-        ) is not None:
+        if version := await self._known(request, lookup, (one for one in request.identities if one.is_node)):
             return version
         location, cache = request.location, self.check_cache
         is_repeated = isinstance(location, ManifestInRegistry) and location.attempt is Attempt.REPEATED
         waiter = Waiter(
-            cache.request(request, request.client),
             cache.pull(request.repository if isinstance(location, FileAtUrl) else Name(location.host), request.client),
+            None if request.begins_pull else cache.request(request, request.client),
             has_digest=request.key is not None,
-            must_ask=request.begins_pull,
             continues_pull=is_repeated or (request.is_in_registry and not request.begins_pull),
         )
         ask, find_fallback = partial(self.ask, request, lookup), partial(self.fallbacks.find, request, lookup)
@@ -126,10 +114,6 @@ class Authorizer:
     def client_of(self, location: BlobInRegistry | ManifestInRegistry) -> Hashable:
         """Return the `Waiter.client` of a request: a hash of its registry and its credential."""
         return self.check_cache.pull(Name(location.host), Identity(location.authorization))
-
-    async def kept_version(self, tag: Name) -> KeptTag | None:
-        """Return the version of a tag that the cluster keeps, or None if the tag is not kept."""
-        return await self.kept.resolution(tag)
 
     # Without upstream
 
@@ -173,17 +157,17 @@ class Authorizer:
 
     # What a repository contains
 
-    def is_confirmed(self, request: AccessRequest[Any]) -> bool:
-        """Return whether this node knows from the registry that the repository contains the requested digest."""
+    def is_confirmed(self, request: AccessRequest[Any], *, to: Iterable[str] = (PUBLIC, SOME_CREDENTIAL)) -> bool:
+        """Return whether this node knows that the registry has shown the requested digest `to` one of these."""
         known, content = self.facts.of(request.scope), "" if request.key is None else content_id(request.key)
-        return any((one := known.shown(content, to)) and one.date > UNDATED for to in (PUBLIC, SOME_CREDENTIAL))
+        return any((one := known.shown(content, viewer)) and one.date > UNDATED for viewer in to)
 
     async def confirm[T](self, request: AccessRequest[T], lookup: UpstreamLookup[T]) -> None:
         """Find out whether a repository contains a digest that the client has not requested.
 
         Raises PeerdError if the registry does not confirm it. That is not recorded as a denial of a credential.
         """
-        failure = await self._learn(request, lookup)
+        failure = await self.learn(request, lookup)
         for identity in (await with_node_credential(request, lookup)).identities:
             client = await self.facts.principals(request, identity, is_accepted=True)
             if not self.is_confirmed(request) and self.facts.of(request.scope).is_member(client.presented):
@@ -191,7 +175,7 @@ class Authorizer:
         if not (self.is_confirmed(request) or self.facts.of(request.scope).denies(PUBLIC)):
             raise failure or ContentUnknown(f"{request.location} is not public")
 
-    async def _learn[T](
+    async def learn[T](
         self, request: AccessRequest[T], lookup: UpstreamLookup[T], seconds: float | None = None
     ) -> PeerdError | None:
         """Learn from a peer that the repository contains a digest, or else find out whether it is public there.
@@ -214,28 +198,22 @@ class Authorizer:
         known = self.facts.of(request.scope)
         return known.allows(PUBLIC) and not known.is_public_since(now_ms() - STILL_PUBLIC_MS)
 
-    async def ask_if_public[T](
-        self, request: AccessRequest[T], lookup: UpstreamLookup[T], *, alone: bool = False
-    ) -> None:
+    async def ask_if_public[T](self, request: AccessRequest[T], lookup: UpstreamLookup[T]) -> None:
         """Record whether the registry shows a digest to anonymous requests, unless that is known.
 
-        Unless `alone`, one node asks for the whole cluster. The errors of this node's own request are raised.
+        In a crowd, only the first node asks. The errors of this node's own request are raised.
         """
-        known = self.facts.of(request.scope)
-        shown = None if request.key is None else known.shown(content_id(request.key), PUBLIC)
-        if known.denies(PUBLIC) or (
-            shown is not None and shown.date > UNDATED and not self._is_public_in_doubt(request)
-        ):
+        if self._knows_if_public(request):
             return
-        location, theirs = request.location, None
-        if self.policy.shares_results and not (alone or isinstance(location, FileAtUrl)):
-            theirs = await self.facts.peers.public_facts(location)
-        if theirs is not None:
+        at, peers = request.location, self.facts.peers if self.policy.shares_results else NoPeers()
+        async with nullcontext(()) if isinstance(at, FileAtUrl) else peers.public_check(at) as theirs:
             self.facts.add_dated(request.scope, theirs)
-            # A peer that knows of a denial does not ask, but that denial may have ended.
-            if self.facts.of(request.scope).denies(PUBLIC) or not Facts(theirs).denies(PUBLIC):
-                return
-        await self._record(request, ANONYMOUS, await self._ask(request, lookup, ANONYMOUS, Login()))
+            if not self._knows_if_public(request):
+                await self._record(request, ANONYMOUS, await self._ask(request, lookup, ANONYMOUS, Login()))
+
+    def _knows_if_public(self, request: AccessRequest[Any]) -> bool:
+        is_public = self.is_confirmed(request, to=[PUBLIC]) and not self._is_public_in_doubt(request)
+        return is_public or self.facts.of(request.scope).denies(PUBLIC)
 
     # Asking upstream
 
@@ -245,8 +223,10 @@ class Authorizer:
         If none is authorized, raise the error for the client. If upstream gave no usable response to one of the
         identities, that error is wrapped in NoUsableResponse, so that a fallback may be served.
         """
-        if fresh := [one for one in request.identities if not request.begins_pull and self._is_fresh(request, one)]:
-            await self._learn(request, lookup, None if fresh == [ANONYMOUS] else ANONYMOUS_SECONDS)
+        fresh = [one for one in request.identities if not request.begins_pull and self._is_fresh(request, one)]
+        fresh.sort(key=lambda one: one == ANONYMOUS)  # A pull with a secret downloads with that secret.
+        if fresh and not isinstance(request.location, ManifestInRegistry):  # No verdict covers another manifest.
+            await self.learn(request, lookup, None if fresh == [ANONYMOUS] else ANONYMOUS_SECONDS)
             if (version := await self._known(request, lookup, fresh, "peer")) is not None:
                 return version
         identities = list(request.identities)
@@ -341,7 +321,7 @@ class Authorizer:
         login_age = 0.0 if login.is_new else await lookup.login_age_seconds(identity)
         version = await lookup.ask(identity, login)
         took = self.check_cache.clock() - began
-        response_age = version.response_date.age_seconds if version.response_date else 0.0
+        response_age = time.time() - version.seen_at
         self.metrics.count_access_check("given", "memory" if response_age > took else "upstream")
         return _Response(version, max(took + login_age, response_age))
 
@@ -390,17 +370,12 @@ class Authorizer:
         may_be_public = isinstance(of_anonymous, UpstreamDown | ContentUnknown | None)
         is_in_doubt = identity != ANONYMOUS and may_be_public and isinstance(pinned.location, ManifestInRegistry)
         if is_in_doubt and self.policy.uses_records:
-            await self._learn(pinned, of_pinned, ANONYMOUS_SECONDS)
-        if (
-            identity.is_node
-            and of_anonymous
-            and may_be_public
-            and await self.fallbacks.had(pinned, ANONYMOUS, version.key)
-        ):
+            await self.learn(pinned, of_pinned, ANONYMOUS_SECONDS)
+        follows_failure = identity.is_node and of_anonymous is not None and may_be_public
+        if follows_failure and await self.fallbacks.had(pinned, ANONYMOUS, version.key):
             return version  # The registry may not have asked for the password, so this is no verdict on it.
-        await self._record(
-            pinned, identity, _Response(version, response.age_seconds + self.check_cache.clock() - began)
-        )
+        age_seconds = response.age_seconds + self.check_cache.clock() - began
+        await self._record(pinned, identity, _Response(version, age_seconds))
         return version
 
     async def _record(self, request: AccessRequest[Any], identity: Identity, response: _Response) -> None:

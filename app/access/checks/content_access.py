@@ -5,8 +5,8 @@ resolver.
 """
 
 import asyncio
-from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager, suppress
+from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import replace
 
 from cachetools import LRUCache
@@ -15,14 +15,12 @@ from app.access.checks.authorizer import Authorizer
 from app.access.checks.header_variants import Variants
 from app.access.checks.lookups import BlobLookup, LookupContext, ResolvedFile
 from app.access.checks.requests import Requests
-from app.access.checks.tags import Staleness, Tags
+from app.access.checks.tags import ResolvedTag, Staleness, Tags
 from app.access.node_requests import send_for_node
-from app.access.records.peers import Question
 from app.access.records.store import now_ms
 from app.access.repositories import Repositories, full_name, scope_of
 from app.access.request import ContentVersion, Inconclusive
-from app.access.rules.decision import is_refusal
-from app.access.rules.facts import PUBLIC, SENDER, Contains, Fact, content_id
+from app.access.rules.facts import PUBLIC, SENDER, Contains, content_id
 from app.content.digest import Digest
 from app.content.file_headers import varies_by
 from app.content.location import (
@@ -45,7 +43,8 @@ from app.observability.formats import Label
 from app.resolver.blobs import BlobFinder, Found
 from app.resolver.file_versions import UNCACHEABLE_MAX
 from app.resolver.manifests import FoundManifest, Manifests, by_digest
-from app.upstream import ListPage, UpstreamSource
+from app.upstream.registry import ListPage
+from app.upstream.source import UpstreamSource
 
 
 class ContentAccess:
@@ -120,17 +119,15 @@ class ContentAccess:
         """Return a value that keeps changing while this client's request waits for upstream, with a fallback at hand.
 
         The caller can extend its own timeout while the value keeps changing. For a blob, the value also changes while a
-        live peer asks upstream on this node's behalf. Otherwise all clients that wait for that peer would download the
+        live peer asks upstream about it first. Otherwise all clients that wait for that peer would download the
         blob from the registry. A manifest is too small to be worth that wait.
         """
-        client = self.authorizer.client_of(location)
-        if isinstance(location, BlobInRegistry):
-            return self.outages.activity(client), self.outages.peer_waited_at(client)
-        return self.outages.activity(client)
+        of_peer = self.authorizer.facts.peers.activity(location) if isinstance(location, BlobInRegistry) else None
+        return self.outages.activity(self.authorizer.client_of(location)), of_peer
 
     def check_host(self, registry: str) -> None:
         """Raise NotForPods if this object serves pods, and pods may not use this registry."""
-        self._upstream.check_requester(registry, self.requester)
+        self._upstream.registries.check_requester(registry, self.requester)
 
     async def _find(self, location: Location) -> Found:
         if not isinstance(location, FileAtUrl):
@@ -266,26 +263,23 @@ class ContentAccess:
     async def _find_manifest(self, location: ManifestInRegistry, staleness: Staleness) -> FoundManifest:
         self.requests.check_registry(location.registry)
         if not isinstance(location.reference, Digest):
-            with self._timing_containerd(location, staleness):
-                return await self._find_by_tag(location, staleness)
+            return await self._find_by_tag(location, staleness)
         if not self._policy.guards_digests:
             return await self._manifests.find(location)
         return await self._authorized_manifest(location)
 
-    @contextmanager
-    def _timing_containerd(self, tag: ManifestInRegistry, staleness: Staleness) -> Iterator[None]:
-        """Tell the outage detector when containerd falls back to the registry, and when it returns."""
+    async def _find_by_tag(self, location: ManifestInRegistry, staleness: Staleness) -> FoundManifest:
+        """Find a tag's manifest, and tell the outage detector when containerd leaves for the registry, and returns."""
         if staleness is Staleness.ALWAYS:
-            self.outages.note_containerd_returned(tag)
+            self.outages.note_containerd_returned(location)
         try:
-            yield
+            return await self._manifest_of(location, await self._tags.resolve(location, staleness))
         except PeerdError, asyncio.CancelledError:  # `--mirror-timeout` cancels the request.
             if staleness is Staleness.IF_KEPT:
-                self.outages.note_containerd_left(tag)
+                self.outages.note_containerd_left(location)
             raise
 
-    async def _find_by_tag(self, location: ManifestInRegistry, staleness: Staleness) -> FoundManifest:
-        tag = await self._tags.resolve(location, staleness)
+    async def _manifest_of(self, location: ManifestInRegistry, tag: ResolvedTag) -> FoundManifest:
         if tag.resolution.digest is None:
             raise ContentUnknown(f"{location} was resolved without a digest")
         pinned = by_digest(location, tag.resolution.digest)
@@ -301,8 +295,7 @@ class ContentAccess:
                 if self.requester is Requester.POD:  # This error would reveal the digest of a possibly private image.
                     raise tag.failure from None
                 raise
-            response_date = self._blob_finder.resolver.response_date(tag.resolution)
-            self.authorizer.fallbacks.served_stale("tag", location, response_date, tag.failure)
+            self.authorizer.fallbacks.served_stale("tag", location, tag.resolution.seen_at, tag.failure)
         return replace(found, seen_at=tag.resolution.seen_at, is_stale=tag.failure is not None)
 
     async def _authorized_manifest(self, location: ManifestInRegistry) -> FoundManifest:
@@ -323,22 +316,8 @@ class ContentAccess:
         """
         self.requests.check_registry(location.registry)
         if location.subject is None or not self._policy.uses_node_credential:
-            return await self._upstream.list_page(location)
-        return await send_for_node(self._upstream, self._upstream.list_page, location)
-
-    async def public_facts(self, location: BlobInRegistry | ManifestInRegistry, *, alone: bool) -> Sequence[Fact]:
-        """Handle a peer's `Peers.public_facts`. Raises upstream's error if it gives no usable response.
-
-        Unless `alone`, this node may pass the request on to another node.
-        """
-        request, lookup = self.requests.part(location)
-        try:
-            await self.authorizer.ask_if_public(request, lookup, alone=alone)
-        except PeerdError as error:
-            if not is_refusal(error):
-                raise
-        question = Question(request.scope, lookup.key, location.host)
-        return self.authorizer.facts.local.report(question, is_for_peer=True).facts
+            return await self._upstream.registries.list_page(location)
+        return await send_for_node(self._upstream, self._upstream.registries.list_page, location)
 
     # For nodes that keep or unpack an image
 

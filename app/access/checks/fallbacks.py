@@ -5,7 +5,7 @@ The facts decide what the client may read. `app.access.outages` decides when the
 
 import logging
 import time
-from collections.abc import Collection, Iterable
+from collections.abc import Iterable
 from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any, NoReturn
@@ -13,7 +13,7 @@ from typing import Any, NoReturn
 from app.access.outages import Fallback
 from app.access.records.check_cache import Authorized, CheckCache
 from app.access.records.cluster import ClusterFacts
-from app.access.request import AccessRequest, ContentVersion, Kept, StaleKind, UpstreamLookup, check_size
+from app.access.request import AccessRequest, ContentVersion, Kept, KeptTag, StaleKind, UpstreamLookup, check_size
 from app.access.rules.decision import (
     ANONYMOUS,
     Allowed,
@@ -29,11 +29,11 @@ from app.access.rules.facts import KEPT_AS_PUBLIC, PUBLIC, SOME_CREDENTIAL, Fact
 from app.access.rules.policy import AccessPolicy
 from app.content.key import ContentKey
 from app.content.location import FileAtUrl
+from app.content.names import Name
 from app.content.requester import Requester
 from app.errors import PeerdError, UpstreamDenied, anew
 from app.migrations.unscoped_facts import UNKNOWN_SCOPE
 from app.observability.metrics import Metrics
-from app.response_date import ResponseDate
 
 log = logging.getLogger(__name__)
 
@@ -69,7 +69,6 @@ class Fallbacks:
         - A fallback that raises upstream's error once the request's `timeout_seconds` have passed.
         - The reason why the client's own identity is denied.
         """
-        silent_seconds = request.silent_seconds
         only_in_outage: list[Fallback[ContentVersion[T]]] = []
         consulted: dict[ContentKey, Knowledge] = {}
         denied = Denied.UNKNOWN
@@ -92,7 +91,7 @@ class Fallbacks:
                 denied = Denied.STALE
                 continue
             serve = partial(self._serve, request, lookup, identity, version, known, allowed)
-            fallback = Fallback(serve, silent_seconds)
+            fallback = Fallback(serve, request.silent_seconds)
             # For deleted content, even a 404 from a healthy upstream counts as an outage.
             if not allowed.needs_outage or known.is_deleted:
                 return fallback
@@ -101,21 +100,14 @@ class Fallbacks:
             only_in_outage.append(replace(fallback, needs_outage=True, accepts_silence=is_prompt))
         if only_in_outage:
             return only_in_outage[0]
-        return self._error(request, consulted.values(), silent_seconds) or denied
+        return self._error(request, consulted.values()) or denied
 
-    def _error[T](
-        self, request: AccessRequest[T], consulted: Collection[Knowledge], silent_seconds: float
-    ) -> Fallback[ContentVersion[T]] | None:
+    def _error(self, request: AccessRequest[Any], consulted: Iterable[Knowledge]) -> Fallback[Any] | None:
         """Return a fallback that raises an error, for a client that may read no version; None if it should wait."""
-        if (
-            challenge := _challenge(request, [self.facts.of(request.scope), *(one.facts for one in consulted)])
-        ) is not None:
-            error: Fallback[ContentVersion[T]] = Fallback(partial(ask_for_login, challenge), silent_seconds)
-        elif request.timeout_seconds is not None:
-            error = Fallback(_fail, request.timeout_seconds)
-        else:
-            return None
-        return replace(error, is_reusable=False)
+        challenge = _challenge(request, [self.facts.of(request.scope), *(one.facts for one in consulted)])
+        if challenge is not None:
+            return Fallback(partial(ask_for_login, challenge), request.silent_seconds, is_reusable=False)
+        return None if request.timeout_seconds is None else Fallback(_fail, request.timeout_seconds, is_reusable=False)
 
     async def may_read[T](
         self,
@@ -174,12 +166,15 @@ class Fallbacks:
         known = await self._consult(request, key)
         return known.facts.shown(known.content, KEPT_AS_PUBLIC) is not None
 
-    def served_stale(self, kind: StaleKind, what: object, response_date: ResponseDate, reason: PeerdError) -> None:
+    async def kept_version(self, tag: Name) -> KeptTag | None:
+        """Return the version of a tag that the cluster keeps, or None if the tag is not kept."""
+        return await self.kept.resolution(tag)
+
+    def served_stale(self, kind: StaleKind, what: object, seen_at: float, reason: PeerdError) -> None:
         """Count in the metrics, and log, that a stale version of `what` was served because of `reason`."""
         self.metrics.served_stale(kind)
-        log.warning(
-            "serving the last known version of %s, from %.0f s ago: %s", what, response_date.age_seconds, reason
-        )
+        age_seconds = max(0.0, time.time() - seen_at)
+        log.warning("serving the last known version of %s, from %.0f s ago: %s", what, age_seconds, reason)
 
     async def _consult(self, request: AccessRequest[Any], key: ContentKey) -> Knowledge:
         if not self.policy.uses_records:
@@ -231,7 +226,7 @@ class Fallbacks:
         await check_size(request, lookup, version)
         self.facts.record_use(request, client, known, allowed)
         if request.stale_kind is not None:
-            self.served_stale(request.stale_kind, request.location, version.response_date or ResponseDate.now(), reason)
+            self.served_stale(request.stale_kind, request.location, version.seen_at, reason)
         return version
 
     def _is_denied_since[T](self, request: AccessRequest[T], client: Principals, known: Knowledge) -> bool:

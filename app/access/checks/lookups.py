@@ -29,8 +29,8 @@ from app.content.source import ManifestStat, Stat
 from app.errors import ContentUnknown, PeerdError, SourceLied, UpstreamDenied, UpstreamDown
 from app.resolver.blobs import BlobFinder, Found
 from app.resolver.manifests import FoundManifest, Manifests
-from app.upstream import UpstreamSource
 from app.upstream.auth.token import is_own_secret
+from app.upstream.source import UpstreamSource
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,7 +55,7 @@ class LookupContext:
         """
         if isinstance(location, FileAtUrl) or not self.authorizer.policy.uses_node_credential:
             return None
-        secret = await self.upstream.node_secret(location)
+        secret = await self.upstream.registries.node_secret(location)
         return None if secret is None else Identity(secret, is_node=True, is_for_other_hosts=not is_own_secret(secret))
 
 
@@ -73,12 +73,12 @@ class AtRegistry[At: Requested, T](UpstreamLookup[T]):
     async def login_age_seconds(self, identity: Identity) -> float:
         """See `UpstreamLookup`."""
         asked = self._asked(identity, Login())
-        return 0.0 if isinstance(asked, FileAtUrl) else await self._context.upstream.login_age_seconds(asked)
+        return 0.0 if isinstance(asked, FileAtUrl) else await self._context.upstream.registries.login_age_seconds(asked)
 
     async def rejects_password(self, identity: Identity) -> bool:
         """See `UpstreamLookup`."""
         asked = self._asked(identity, Login())
-        return not isinstance(asked, FileAtUrl) and await self._context.upstream.rejects_password(asked)
+        return not isinstance(asked, FileAtUrl) and await self._context.upstream.registries.rejects_password(asked)
 
     async def sample(self) -> tuple[ContentKey, ManifestLookup] | None:
         """See `UpstreamLookup`."""
@@ -336,8 +336,7 @@ class FileLookup(UpstreamLookup[ResolvedFile]):
     def _version(
         self, asked: FileAtUrl, resolution: Resolution, key: ContentKey | None
     ) -> ContentVersion[ResolvedFile]:
-        response_date = self._blob_finder.resolver.response_date(resolution)
-        return ContentVersion(key, ResolvedFile(asked, resolution), response_date=response_date)
+        return ContentVersion(key, ResolvedFile(asked, resolution), seen_at=resolution.seen_at)
 
 
 def _seen_for_blob(stat: Stat) -> Seen:

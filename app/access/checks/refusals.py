@@ -29,7 +29,7 @@ from app.errors import (
     UpstreamDown,
     anew,
 )
-from app.upstream import challenges
+from app.upstream.auth.challenge import challenges
 
 
 @dataclass(frozen=True, slots=True)

@@ -62,7 +62,7 @@ class Requests:
         if isinstance(location, FileAtUrl):
             is_listed = is_at_registry(location.url, registry_hosts=upstream.registry_hosts)
         else:
-            is_listed = upstream.is_trusted(location.registry)
+            is_listed = upstream.registries.is_trusted(location.registry)
         return request, BlobLookup(self.context, location, location.digest, request.scope, is_listed=is_listed)
 
     def part(self, location: BlobInRegistry | ManifestInRegistry) -> tuple[AccessRequest[Any], ByDigest[Any, Any, Any]]:
@@ -87,7 +87,7 @@ class Requests:
 
         Call this directly for requests that do not begin with the authorizer, such as those for tags and lists.
         """
-        if not (self.policy.accepts_any_host or self.context.upstream.is_trusted(registry)):
+        if not (self.policy.accepts_any_host or self.context.upstream.registries.is_trusted(registry)):
             raise ContentUnknown(
                 f"{registry} is named by neither --hosts nor --registry, so its consent (--consent upstream) does not count"
             )

@@ -22,12 +22,11 @@ from app.access.request import AccessRequest, ContentVersion, KeptTag, UpstreamL
 from app.access.rules.decision import ANONYMOUS, Denied, Identity, is_refusal, outcome_of
 from app.access.rules.facts import THIS_NODE, Outcome
 from app.content.key import ContentKey
-from app.content.keyed_hash import KeyedHash
 from app.content.location import Attempt, Login, ManifestInRegistry
-from app.content.names import Name, Resolution
+from app.content.names import Resolution
 from app.content.requester import Requester
 from app.errors import ContentUnknown, PeerdError, SourceLied, UnknownWithoutLogin, UpstreamDenied, UpstreamDown
-from app.resolver.manifests import by_digest
+from app.resolver.manifests import by_digest, name_of
 
 
 class Staleness(Enum):
@@ -84,8 +83,7 @@ class TagLookup(AtRegistry[ManifestInRegistry, Resolution]):
             raise
         if found.digest is None:
             raise ContentUnknown(f"{self.location} was resolved without a digest")
-        response_date = self._context.blob_finder.resolver.response_date(found)
-        return ContentVersion(ContentKey.of_digest(found.digest), found, found.size, response_date)
+        return ContentVersion(ContentKey.of_digest(found.digest), found, found.size, found.seen_at)
 
     async def last_key(self) -> ContentKey | None:
         """See `UpstreamLookup`."""
@@ -126,16 +124,14 @@ class Tags:
         self._context = requests.context
         self._authorizer = requests.context.authorizer
         self._manifests = requests.context.manifests
-        self._hash = KeyedHash()
 
     async def resolve(self, tag: ManifestInRegistry, staleness: Staleness) -> ResolvedTag:
         """Return the current resolution of a tag, or a stale one if upstream fails and `staleness` allows it.
 
         Otherwise upstream's error is raised.
         """
-        request = self._hash.of(repr((str(tag), tag.authorization, tag.can_log_in)))
         ask, find_fallback = partial(self._current, tag, staleness), partial(self._fallback, tag, staleness)
-        waiter = Waiter(request, self._authorizer.client_of(tag), continues_pull=tag.attempt is Attempt.REPEATED)
+        waiter = Waiter(self._authorizer.client_of(tag), continues_pull=tag.attempt is Attempt.REPEATED)
         return await self._outages.result_or_fallback(waiter, tag, ask, find_fallback)
 
     # Asking upstream
@@ -147,10 +143,8 @@ class Tags:
             if not staleness.is_last_resort or (kept := await self._kept(tag)) is None:
                 raise
             key = ContentKey.of_digest(kept.resolution.digest) if kept.resolution.digest else None
-            request = in_repository(tag, Identity(tag.authorization))
-            if isinstance(error, UpstreamDenied) and not await self._authorizer.refusals.stays_public(
-                request, key, error
-            ):
+            request, refusals = in_repository(tag, Identity(tag.authorization)), self._authorizer.refusals
+            if isinstance(error, UpstreamDenied) and not await refusals.stays_public(request, key, error):
                 raise
             return ResolvedTag(kept.resolution, error)
         except NoUsableResponse as failure:
@@ -208,10 +202,10 @@ class Tags:
         # Other clients need a real outage, because after a 429 the node's runtime may still get the current tag with
         # its own login.
         is_any_failure_enough = staleness is Staleness.ALWAYS or (kept is not None and tag.requester is Requester.POD)
-        return Fallback(serve, MANIFEST_SECONDS, not is_any_failure_enough, is_reusable=False, accepts_silence=True)
+        return Fallback(serve, MANIFEST_SECONDS, needs_outage=not is_any_failure_enough, accepts_silence=True)
 
     async def _kept(self, tag: ManifestInRegistry) -> KeptTag | None:
-        return await self._authorizer.kept_version(Name.of_tag(tag.registry, tag.repository, str(tag.reference)))
+        return await self._authorizer.fallbacks.kept_version(name_of(tag))
 
     async def _last_known(self, tag: ManifestInRegistry) -> Resolution | None:
         return await self._manifests.last_known(tag, partial(self._is_here, tag))

@@ -68,7 +68,7 @@ class ClusterFacts:
         """Ask one peer whether a scope contains some content, and store what upstream has told that peer.
 
         Gossip is too slow for nodes that pull at the same time. For a repository that may be public, they meet in
-        `Peers.public_facts`. For a private one they meet here, because the content's owner may have asked already.
+        `Peers.public_check`. For a private one they meet here, because the content's owner may have asked already.
         """
         report = await self.peers.first_report(question, or_owner=self.of(question.scope).denies(PUBLIC))
         self.add_dated(question.scope, self._noted(question, report).facts)
@@ -106,15 +106,6 @@ class ClusterFacts:
         if not self.local.report(question).is_vouched:
             self.local.note_use(question, is_here=True, is_vouched=True)
         self._vouched[question.key, question.host] = None
-
-    async def needs_login(self, location: ManifestInRegistry) -> bool:
-        """See `Origins`. A pull with a secret must find that out anyway, and no peer then tries a download in vain."""
-        scope = scope_of(location)
-        is_open = location.authorization is not None and not self.of(scope).verdicts(PUBLIC)
-        if is_open and (theirs := await self.peers.public_facts(location)) is not None:
-            self.add_dated(scope, theirs)
-            return not Facts(theirs).allows(PUBLIC)  # A registry may deny with a 404, which leaves no verdict.
-        return self.of(scope).denies(PUBLIC)
 
     # During an outage
 
@@ -321,17 +312,12 @@ class ClusterFacts:
         client, known = await self.principals(request, node), self.of(request.scope)
         is_hidden = any(known.date(one, [Outcome.HIDDEN]) > known.date(one, ALLOWING) for one in client.current)
         if client.is_node and not is_hidden:
-            ended = (
-                Verdict(
-                    one,
-                    Outcome.MEMBER if known.date(one, MEMBERSHIP) >= UNDATED else Outcome.ALLOWED,
-                    date,
-                    client.user,
-                )
-                for one in filter(known.denies, client.current)
-            )
+            ended = []
+            for one in filter(known.denies, client.current):
+                outcome = Outcome.MEMBER if known.date(one, MEMBERSHIP) >= UNDATED else Outcome.ALLOWED
+                ended.append(Verdict(one, outcome, date, client.user))
             self._record_accepted(client, date)
-            if self._store.add(request.scope, list(ended)):
+            if self._store.add(request.scope, ended):
                 self.replication.note_news(request.scope)
 
     async def note_password(self, request: AccessRequest[Any], node: Identity, *, as_keeper: bool = False) -> None:

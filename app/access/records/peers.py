@@ -1,6 +1,7 @@
 """What nodes ask each other about access. `app.peer_rpc.access_facts` sends and serves these calls."""
 
 from collections.abc import Collection, Sequence
+from contextlib import AbstractAsyncContextManager, nullcontext
 from dataclasses import dataclass
 from typing import Protocol
 
@@ -78,11 +79,15 @@ class Peers(Protocol):
         """Return the names of the peers that know a principal to be allowed in a scope."""
         return ()
 
-    async def public_facts(self, location: BlobInRegistry | ManifestInRegistry) -> Sequence[Fact] | None:
-        """Have the node that does so for the whole cluster request a blob or manifest anonymously.
+    def public_check(self, part: BlobInRegistry | ManifestInRegistry) -> AbstractAsyncContextManager[Sequence[Fact]]:
+        """Yield the facts of the node that was the first to request a blob or manifest anonymously, if there is one.
 
-        Return the resulting facts, or None if this node must ask upstream itself.
+        Otherwise this node should send that request within the block, for whose end other nodes wait.
         """
+        return nullcontext(())
+
+    def activity(self, layer: BlobInRegistry) -> object:
+        """Return a value that keeps changing while `public_check` waits for a live node."""
         return None
 
     async def exchange(self, name: str, scope: Name, own: Sequence[Fact]) -> Sequence[Fact] | None:

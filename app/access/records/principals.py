@@ -15,7 +15,8 @@ from app.access.rules.facts import PUBLIC
 from app.content.names import Name
 from app.content.pull_token import unwrapped
 from app.resolver.fingerprints import Fingerprints
-from app.upstream import Credential, normal_registry
+from app.upstream.auth.credentials import Credential
+from app.upstream.config import normal_registry
 
 REPOSITORIES_MAX = 4096
 """For how many repositories a node remembers the hashes of its current and previous password."""
@@ -61,17 +62,14 @@ class PrincipalNames:
             self._fingerprints.of, credential, is_accepted=is_accepted, requester=request.location.requester
         )
         fingerprint = await fingerprint_at(request.location.host)
-        presented, login = (
-            principal_in(scope, fingerprint, identity.signature),
-            _login_of(request, credential, fingerprint),
-        )
+        presented = principal_in(scope, fingerprint, identity.signature)
+        login = _login_of(request, credential, fingerprint)
         if identity.is_own_node_credential:
             former = tuple(one for one in self._passwords.get(scope, ()) if one != presented)[:1]
             self._passwords[scope] = (presented, *former)
             is_provider = request.is_in_registry and Credential.from_basic(identity.secret) is None
-            return Principals(
-                presented, PROVIDER_USER if is_provider else _NODE_USER, is_node=True, former=former, login=login
-            )
+            user = PROVIDER_USER if is_provider else _NODE_USER
+            return Principals(presented, user, is_node=True, former=former, login=login)
         in_parent = None if parent is None else principal_in(parent.scope, await fingerprint_at(parent.host))
         return Principals(presented, _user_of(request, identity), parent=in_parent, login=login)
 
@@ -81,14 +79,16 @@ def _login_of(request: AccessRequest[Any], credential: str, fingerprint: str) ->
     if not request.is_in_registry or (password := Credential.from_basic(credential)) is None:
         return None
     host = normal_registry(request.location.host)
-    scope = Name.of_scope(
-        f"login at {host} as {hashlib.sha256(repr((host, password.username)).encode()).hexdigest()[:4]}"
-    )
+    scope = Name.of_scope(f"login at {host} as {_short_hash(host, password)}")
     return scope, principal_in(scope, fingerprint)
 
 
 def _user_of(request: AccessRequest[Any], identity: Identity) -> str:
-    """Return a hash of the user name of a password. It is too short to reveal the name, which may be a secret too."""
     if (credential := Credential.from_basic(unwrapped(identity.authorization))) is None:
         return TOKEN_USER if request.is_in_registry else ""
-    return hashlib.sha256(repr((request.scope.identity, credential.username)).encode()).hexdigest()[:4]
+    return _short_hash(request.scope.identity, credential)
+
+
+def _short_hash(salt: str, credential: Credential) -> str:
+    """Return a hash of the user name of a password. It is too short to reveal the name, which may be a secret too."""
+    return hashlib.sha256(repr((salt, credential.username)).encode()).hexdigest()[:4]

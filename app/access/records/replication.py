@@ -11,7 +11,6 @@ something already.
 import asyncio
 import time
 from collections.abc import Collection, Iterable, Sequence
-from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 
@@ -22,6 +21,7 @@ from app.access.rules.decision import Identity
 from app.access.rules.facts import PUBLIC, Contains, Fact, is_about_login
 from app.concurrency.single_flight import SingleFlight
 from app.concurrency.tasks import Tasks
+from app.concurrency.timeouts import sleep_until_set
 from app.content.names import Name
 
 KEEPERS_ASKED_MAX = 3
@@ -201,15 +201,12 @@ class Replication:
                         keepers = {one: self.keepers(one) for one in filter(self._has_logins, self._kept.scopes())}
                         self._exchanged = {one: last for one, last in self._exchanged.items() if one in keepers}
                     due |= {scope for scope, names in keepers.items() if self._is_due(scope, names)}
-                    poll_at = time.monotonic() + max(
-                        POLL_SECONDS, KEEPERS_ASKED_MAX * len(keepers) / LOOKUPS_PER_SECOND
-                    )
+                    lookup_seconds = KEEPERS_ASKED_MAX * len(keepers) / LOOKUPS_PER_SECOND
+                    poll_at = time.monotonic() + max(POLL_SECONDS, lookup_seconds)
                 for scope in due - running:
                     running.add(scope)
                     tasks.create_task(exchange(scope), name="exchange of facts")
-                with suppress(TimeoutError):
-                    async with asyncio.timeout(poll_at - time.monotonic()):
-                        await self._woken.wait()
+                await sleep_until_set(self._woken, poll_at - time.monotonic())
 
     def _has_logins(self, scope: Name) -> bool:
         known = self._store.of(scope)

@@ -315,9 +315,8 @@ def on_own_clock(facts: Iterable[Fact], ahead_ms: int) -> list[Fact]:
     denials that are in force move forward.
     """
     theirs = Facts(facts)
-    ahead_ms = (
-        round(ahead_ms, -3) if abs(ahead_ms) >= CLOCKS_AGREE_MS else 0
-    )  # Or each exchange would add its duration.
+    # Without rounding, each exchange would add its duration.
+    ahead_ms = round(ahead_ms, -3) if abs(ahead_ms) >= CLOCKS_AGREE_MS else 0
 
     def moved(fact: Fact) -> Fact:
         is_in_force = not fact.is_grant and theirs.denies(fact.principal or "")

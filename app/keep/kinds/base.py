@@ -27,8 +27,8 @@ from app.keep.keeper_versions import CHECK_SECONDS, KeeperVersions
 from app.keep.rules import Followed, Resolved, SeenVersion, UpstreamState
 from app.peer_rpc.documents import PullInstruction
 from app.puller import Puller, PullJob, Via
-from app.upstream import UpstreamSource
 from app.upstream.auth.credentials import CredentialFile
+from app.upstream.source import UpstreamSource
 
 UPSTREAM_SECONDS = 5.0
 """How many seconds `is_at_upstream` waits for upstream before it returns None.
@@ -102,13 +102,13 @@ class KeptContent(ABC):
         return True
 
     async def gets_page(self) -> bool | None:
-        """Return whether upstream sends a login or maintenance page instead of the content, despite this node's login.
+        """Return whether upstream sends a login or maintenance page instead of the content, even to this node.
 
-        Return None if the request fails or times out. Also return None if this node has no credential, because a login
-        page is then the normal response for private content.
+        Return None if the request fails or times out. Also return None if a login page may be this node's normal
+        response: it has no credential, and upstream is not known to deny anonymous requests with a status.
         """
         try:
-            if not await self._has_credential():
+            if not await self._expects_no_page():
                 return None
             await asyncio.wait_for(self.probe(), CHECK_SECONDS)
         except SourceLied, PageInsteadOfToken:
@@ -117,7 +117,7 @@ class KeptContent(ABC):
             return None
         return False
 
-    async def _has_credential(self) -> bool:
+    async def _expects_no_page(self) -> bool:
         return False
 
     async def is_fetched_with(self, identity: Identity) -> bool:

@@ -58,7 +58,7 @@ class KeptFile(KeptContent):
             raise SourceLied(f"upstream answers with a page for {location}")
 
     @override
-    async def _has_credential(self) -> bool:
+    async def _expects_no_page(self) -> bool:
         return self._request().client != ANONYMOUS
 
     @override

@@ -12,7 +12,7 @@ from app.access.background.readiness import ACCEPTED_BEFORE, CheckedCopy, DryRun
 from app.access.checks.tags import Staleness
 from app.access.repositories import scope_of
 from app.access.rules.decision import Identity, is_refusal, is_unanswered, outcome_of
-from app.access.rules.facts import Outcome
+from app.access.rules.facts import PUBLIC, Outcome
 from app.content.digest import Digest
 from app.content.image_walk import ImageWalk
 from app.content.manifest_document import Platform
@@ -140,7 +140,7 @@ class KeptImage(KeptContent):
         """
         location = self._image.location
         is_locked_out = self._context.pull_through and (is_refusal(error) or is_unanswered(error))
-        if not is_locked_out or await self._has_credential():
+        if not is_locked_out or await self._login.has_credential(location):
             return None
         versions = [kept] if kept else []
         if self._image.digest is None and (pulled := await self._versions.last_pulled(location)) is not None:
@@ -200,8 +200,10 @@ class KeptImage(KeptContent):
         return str((await self._versions.stat(self._image.location)).digest)
 
     @override
-    async def _has_credential(self) -> bool:
-        return await self._context.upstream.has_credential(self._image.location)
+    async def _expects_no_page(self) -> bool:
+        location = self._image.location
+        denies_anonymous = self._access.authorizer.facts.of(scope_of(location)).denies(PUBLIC)
+        return denies_anonymous or await self._login.has_credential(location)
 
     @override
     async def is_fetched_with(self, identity: Identity) -> bool:

@@ -73,7 +73,7 @@ class KeptModel(KeptContent):
         return await hub.source.commit(tree, await self._token())
 
     @override
-    async def _has_credential(self) -> bool:
+    async def _expects_no_page(self) -> bool:
         return await self._token() is not None
 
     @override

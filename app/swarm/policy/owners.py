@@ -6,15 +6,14 @@ agree without communication, and if a node leaves, only the chunks that it owned
 
 Each zone has its own owner for the chunk, and one of these is also the owner for the whole cluster. A node asks its
 zone's owner before it uses other zones, and the cluster's owner before it asks upstream. A node that is itself one of
-these owners skips that step. An owner fetches manifests for the other nodes (`app.peer_rpc.request_collapsing`), but
-for a chunk it only decides which node fetches it (`leases`).
+these owners skips that step. An owner only decides which node fetches a chunk (`leases`), or a manifest
+(`app.peer_rpc.turns`).
 
 A large zone is divided into *cells* by the hashes of the node names, so that no owner gets requests from all nodes. A
 node asks its cell's owner before its zone's owner. An owner need not know the cells, because it treats all nodes of its
 zone alike.
 
-A request for a manifest is forwarded only to a node with a higher score, even if nodes disagree about which of them are
-alive. So the request cannot travel in a circle. The owners that a node asks for leases have rising scores too. The
+The owners that a node asks have rising scores, even if nodes disagree about which of them are alive. The
 exception is the *former owner*, which is asked last, and only while the cluster's owner is a new node. Nodes that do
 not know the new node yet get their leases from the former owner.
 

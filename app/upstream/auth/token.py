@@ -51,7 +51,7 @@ from app.errors import (
 from app.upstream.auth.challenge import Challenge, challenges
 from app.upstream.auth.credentials import Credential, CredentialFile
 from app.upstream.firewalls import is_token_server_blocked, is_unmarked
-from app.upstream.messages import Hop, Send, UpstreamResponse, blocked_text, failure
+from app.upstream.messages import Hop, UpstreamResponse, blocked_text, failure
 from app.upstream.policy.guard import Guard
 from app.upstream.policy.url import Origin, UpstreamUrl
 from app.upstream.redirects import ask
@@ -75,9 +75,6 @@ _CHALLENGE_SECONDS = 60.0
 # containerd logs in twice in a pull: for the tag, and for the content. The second pull token takes over the first one's
 # login, if it is not older than this.
 _SAME_PULL_SECONDS = 10.0
-# How long a valid token that lacks a permission is not replaced. A private pull has several anonymous requests, and a
-# new token would help only if the permissions had just changed.
-_SAME_PERMISSIONS_SECONDS = 20.0
 # Maximum number of remembered logins. It must be limited, because their keys contain names that clients choose.
 _LOGINS_MAX = 4096
 _TOKEN_BYTES_MAX = 256 * 1024
@@ -158,7 +155,7 @@ class Tokens:
         self._credentials = credentials
         self._logins = TLRUCache[str, Login](_LOGINS_MAX, lambda _key, login, now: now + login.seconds, clock)
         self._clock = clock
-        self._challenges = TTLCache[str, UpstreamResponse](_LOGINS_MAX, _CHALLENGE_SECONDS, clock)
+        self._challenges = TTLCache[str, str](_LOGINS_MAX, _CHALLENGE_SECONDS, clock)
         self._in_flight: SingleFlight[str, Login | None] = SingleFlight()
         self._hash = KeyedHash()
         self._lookups = asyncio.Semaphore(_LOOKUPS_MAX)
@@ -213,32 +210,22 @@ class Tokens:
         login = self._remembered(scope)
         return self._clock() - login.began_at if login else 0.0
 
-    def watching(self, scope: LoginScope, send: Send) -> Send:
-        """Return a function that sends one operation's requests to a registry, and learns from the responses.
+    def known_challenge(self, scope: LoginScope) -> str | None:
+        """Return the challenge that the registry has recently sent, if a login need not wait for a new one.
 
-        If the registry has just asked for a token, the first request without `Authorization` gets that response again
-        without being sent. If it has asked for a password, that applies only to a new login with the node credential.
+        A password is sent unasked only for a new login with the node credential.
         """
-        key = self._key_of_challenge(scope)
-        last = None if scope.url.headers else self._challenges.get(key)
-        is_node_login = scope.login.is_new and scope.as_node
-        repeated_challenge = [last] if last is not None and (token_server(last) or is_node_login) else []
+        challenge = None if scope.url.headers else self._challenges.get(self._key_of_challenge(scope))
+        return challenge if token_server(challenge) or (scope.login.is_new and scope.as_node) else None
 
-        async def watched(hop: Hop) -> UpstreamResponse:
-            is_bare = hop.url == scope.url and hop.authorization is None
-            if is_bare and repeated_challenge:
-                return repeated_challenge.pop()
-            response = await send(hop)
-            if is_bare and not scope.url.headers:
-                self._challenges.pop(key, None)
-                if response.status == 401:
-                    self._challenges[key] = replace(response, body=None, is_from_memory=True)
-            if response.status == 404 and scope.as_node:
-                # The 404 may hide that the token was issued without access, which the node may have gained since.
-                self._logins.pop(self.key(scope), None)
-            return response
+    def note_challenge(self, scope: LoginScope, challenge: str) -> None:
+        """Remember the challenge that the registry has sent in response to a request without `Authorization`."""
+        if not scope.url.headers:
+            self._challenges[self._key_of_challenge(scope)] = challenge
 
-        return watched
+    def forget(self, scope: LoginScope) -> None:
+        """Let the next request log in again."""
+        self._logins.pop(self.key(scope), None)
 
     async def login(
         self,
@@ -264,8 +251,6 @@ class Tokens:
             known = None if scope.login.is_new and not attempt else self._logins.get(key)
             if known is not None and known.authorization != refused and known.next_attempt > attempt:
                 return known
-            if known is not None and self._is_renewal_useless(scope, known, offered):
-                return None
             keys = [key, *([self._key_of_latest(scope)] if scope.pull_token else [])]
             # Running pulls still need a token that was not refused, in case this login fails.
             for one in keys if known is not None and known.authorization == refused else keys[1:]:
@@ -279,17 +264,6 @@ class Tokens:
             return await replace_login()
         # Concurrent logins share one call, so a hundred chunks request one token, and none deletes another's new login.
         return await self._in_flight.ask(f"{key} {attempt}", replace_login)
-
-    def _is_renewal_useless(self, scope: LoginScope, known: Login, offered: Sequence[Challenge]) -> bool:
-        """Return whether a new token would not help.
-
-        That is the case if the recent token `known` is valid but lacks a permission (`insufficient_scope`, RFC 6750,
-        section 3.1), and there is no other credential or challenge to try.
-        """
-        has_others = scope.as_node and self.has_credentials
-        is_valid = any(one.parameters.get("error") == "insufficient_scope" for one in offered)
-        is_recent = self._clock() - known.began_at < _SAME_PERMISSIONS_SECONDS
-        return is_valid and is_recent and not has_others and len(offered) == 1
 
     async def _log_in(
         self,
@@ -465,26 +439,38 @@ class LogIns:
         self.challenge: str | None = None
         self.redirected_to: str | None = None
 
+    async def first_hop(self, scope: LoginScope) -> Hop:
+        """Return the first request, after logging in if the registry is known to ask for that."""
+        hop = Hop(scope.url, self._tokens.first_authorization(scope))
+        if hop.authorization is None and (challenge := self._tokens.known_challenge(scope)) is not None:
+            return Hop(scope.url, await self._log_in(hop, challenge))
+        return hop
+
     async def __call__(self, hop: Hop, denial: UpstreamResponse) -> str | None:
         """Log in after `denial`, and return the `Authorization` to send next; None if there is nothing more to try.
 
         Raises the same errors as `Tokens.login`.
         """
+        challenge = denial.headers.get("WWW-Authenticate")
+        if challenge and denial.status == 401 and self._scope is not None and hop == Hop(self._scope.url):
+            self._tokens.note_challenge(self._scope, challenge)
+        return await self._log_in(hop, challenge)
+
+    async def _log_in(self, hop: Hop, challenge: str | None) -> str | None:
         origin = hop.url.origin
         if origin == self._first:
-            self.challenge = self.challenge or denial.headers.get("WWW-Authenticate")
+            self.challenge = self.challenge or challenge
         elif _PULL.fullmatch(hop.url.target):
             self.redirected_to = hop.url.netloc
         scope = self._scope if origin == self._first else self._redirected(hop.url)
         # A 403 after a login has no challenge, but another credential may have the missing permission. So reuse the
         # host's earlier challenges. If a remembered password is denied, look for another password: ECR responds with
         # 403 to an expired password. A remembered token is not replaced, because a 403 may apply to a single image.
-        challenge = denial.headers.get("WWW-Authenticate")
         remembered = [one for one in challenges(hop.authorization) if one.scheme == "basic"]
         offered = self._offered[origin] = challenges(challenge) or self._offered.get(origin) or remembered
         if scope is None or not offered:
             return None
-        if scope.login.stops_at_challenge and token_server(denial) is not None:
+        if scope.login.stops_at_challenge and token_server(challenge) is not None:
             raise LoginWanted(f"{origin} wants a login", status=401, challenge=challenge)
         login = await self._tokens.login(scope, offered, hop.authorization, self._attempts.get(origin, 0), self._budget)
         if login is None:
@@ -510,10 +496,9 @@ async def _post(send: _SendForToken, realm: UpstreamUrl, form: dict[str, str], b
     return await budget.send(Hop(realm), partial(send, "POST", headers=_FORM, content=content))
 
 
-def token_server(answer: UpstreamResponse) -> str | None:
-    """Return the URL of the token server that a 401 names, which may be relative; None for any other response."""
-    offered = _usable(challenges(answer.headers.get("WWW-Authenticate"))) if answer.status == 401 else ()
-    return next((one.parameters["realm"] for one in offered if one.scheme == "bearer"), None)
+def token_server(challenge: str | None) -> str | None:
+    """Return the URL of the token server in a `WWW-Authenticate` header, which may be relative, or None."""
+    return next((one.parameters["realm"] for one in _usable(challenges(challenge)) if one.scheme == "bearer"), None)
 
 
 def _usable(offered: Iterable[Challenge]) -> list[Challenge]:

@@ -11,19 +11,15 @@ without a response from DNS, the next lookup of that name has a short deadline. 
 import asyncio
 import socket
 import threading
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Sequence
 from concurrent.futures import Future
 from dataclasses import dataclass
 from ipaddress import ip_address
 
-from cachetools import LRUCache
-
 from app.concurrency.tasks import Tasks
 from app.errors import UpstreamUnavailable, UpstreamUnresolved
-from app.upstream.policy.url import Address
-
-Resolve = Callable[[str, int], Awaitable[Sequence[Address]]]
-"""Returns the addresses of a host and port."""
+from app.upstream.hosts import Hosts
+from app.upstream.policy.url import Address, Resolve
 
 TIMEOUT_SECONDS = 12.0
 """How long requests wait for a DNS lookup before they fail.
@@ -45,8 +41,6 @@ LOOKUPS_MAX = 128
 The limit is needed because each lookup takes a thread, and clients can ask for any name.
 """
 
-_SILENT_NAMES_MAX = 1024
-
 
 @dataclass(frozen=True, slots=True)
 class _DnsLookup:
@@ -62,18 +56,19 @@ class _DnsLookup:
 
 
 class DnsLookups:
-    """Shares DNS lookups between requests, and remembers the names for which DNS did not respond.
+    """Shares DNS lookups between requests.
 
     Args:
         resolve: looks up a name in DNS, and raises OSError if that fails.
         tasks: owns the lookups, which may outlast the requests that started them.
+        hosts: remembers the names for which DNS did not respond.
     """
 
-    def __init__(self, resolve: Resolve, tasks: Tasks) -> None:
+    def __init__(self, resolve: Resolve, tasks: Tasks, hosts: Hosts) -> None:
         self._resolve = resolve
         self._tasks = tasks
         self._in_progress: dict[tuple[str, int], _DnsLookup] = {}
-        self._silent: LRUCache[str, bool] = LRUCache(_SILENT_NAMES_MAX)
+        self._hosts = hosts
 
     async def addresses(self, host: str, port: int) -> Sequence[Address]:
         """Return the addresses of `host`. There is at least one.
@@ -97,7 +92,7 @@ class DnsLookups:
     def _start(self, host: str, port: int) -> _DnsLookup:
         if len(self._in_progress) >= LOOKUPS_MAX:
             raise UpstreamUnavailable(f"cannot look up {host}: DNS has not answered for {LOOKUPS_MAX} other names yet")
-        seconds = AFTER_SILENCE_SECONDS if host in self._silent else TIMEOUT_SECONDS
+        seconds = AFTER_SILENCE_SECONDS if self._hosts.get(host).is_dns_silent else TIMEOUT_SECONDS
         result = self._tasks.create_task(self._look_up(host, port), name=f"look up {host}")
         lookup = _DnsLookup(result, deadline=asyncio.get_running_loop().time() + seconds)
         self._in_progress[host, port] = lookup
@@ -106,14 +101,14 @@ class DnsLookups:
     async def _look_up(self, host: str, port: int) -> Sequence[Address] | OSError:
         clock = asyncio.get_running_loop().time
         began = clock()
-        self._silent.pop(host, None)
+        self._hosts.get(host).is_dns_silent = False
         try:
             return await self._resolve(host, port)
         except OSError as error:
             # The resolver reports EAI_AGAIN both if DNS is silent and if a name server reports a failure. Only the
             # duration tells them apart, because a server's failure arrives at once.
             if error.errno == socket.EAI_AGAIN and clock() - began > AFTER_SILENCE_SECONDS:
-                self._silent[host] = True
+                self._hosts.keep(host).is_dns_silent = True
             return error
         finally:
             del self._in_progress[host, port]

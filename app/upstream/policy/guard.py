@@ -23,7 +23,6 @@ import re
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, replace
-from functools import lru_cache
 from ipaddress import IPv4Network, IPv6Network, ip_network
 from typing import Self
 
@@ -32,9 +31,8 @@ from app.content.requester import Requester
 from app.errors import BadRequest, NotForPods, UpstreamForbidden, UpstreamUnavailable
 from app.settings.values import split_host_port
 from app.upstream.policy.addresses import is_allowed_by_name, is_private, is_public
-from app.upstream.policy.dns import Resolve
 from app.upstream.policy.proxies import Proxies, Proxy
-from app.upstream.policy.url import Address, Origin, UpstreamUrl, literal
+from app.upstream.policy.url import Address, Origin, Resolve, UpstreamUrl, literal
 
 # Names that do not exist on the Internet: RFC 6761 (localhost), RFC 6762 (local), RFC 8375 (home.arpa), ICANN's
 # resolution 2024.07.29.06 (internal: Google's metadata service is metadata.google.internal), and names with a single
@@ -42,8 +40,6 @@ from app.upstream.policy.url import Address, Origin, UpstreamUrl, literal
 _PRIVATE_NAME = re.compile(r"[^.]+|(?:.*\.)?(?:localhost|local|internal|localdomain|home\.arpa|intranet|lan|corp|home)")
 # How many of a name's addresses are tried, of IPv4 and of IPv6 each, because a whole family may be unreachable.
 _ADDRESSES_MAX = 4
-# Number of allowed URLs to remember.
-_ALLOWED_URLS_MAX = 256
 
 
 @dataclass(frozen=True, slots=True)
@@ -209,19 +205,11 @@ class Guard:
         self._proxies = proxies
         self._on_refused = on_refused
         self._resolve = resolve
-        # Allowed URLs are cached. A file of a thousand chunks is requested by the same URL a thousand times, and
-        # neither the policy nor the proxies change.
-        self._allowed_urls = lru_cache(_ALLOWED_URLS_MAX)(
-            lambda text, requester: self._checked(UpstreamUrl.parse(text, requester))
-        )
 
     def url(self, text: str, requester: Requester) -> UpstreamUrl:
         """Parse and check a client's URL, and return it. Never blocks. Raises BadRequest or UpstreamForbidden."""
-        try:  # This repeats `counting_refusals`, which would cost more than the lookup of a cached URL.
-            return self._allowed_urls(text, requester)
-        except UpstreamForbidden as refusal:
-            self._on_refused(refusal.reason)
-            raise
+        with self.counting_refusals():
+            return self._checked(UpstreamUrl.parse(text, requester))
 
     def mirror_url(self, text: str, requester: Requester) -> UpstreamUrl:
         """Parse and check a URL as `url` does, but for a host that containerd's `hosts.toml` lists."""

@@ -6,6 +6,7 @@ the generic expression of RFC 3986.
 """
 
 import re
+from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, field, replace
 from ipaddress import IPv4Address, IPv6Address
 from typing import Self
@@ -39,6 +40,9 @@ _PORT = re.compile(r"[0-9]{1,5}")
 DEFAULT_PORT = {"http": 80, "https": 443}
 
 Address = IPv4Address | IPv6Address
+
+Resolve = Callable[[str, int], Awaitable[Sequence[Address]]]
+"""Returns the addresses of a host and port."""
 
 
 @dataclass(frozen=True, slots=True)

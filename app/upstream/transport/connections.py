@@ -6,10 +6,9 @@ from collections.abc import Callable, Iterator, Mapping
 from concurrent.futures import Executor
 from contextlib import contextmanager, suppress
 
-from cachetools import TTLCache
-
 from app.errors import TooManyConnections, without_frames
 from app.http1 import Connection, Pool, Response, ask
+from app.upstream.hosts import Hosts
 from app.upstream.messages import Hop, UpstreamResponse
 from app.upstream.policy.url import Origin
 from app.upstream.transport.dialler import Dialler, Route
@@ -21,7 +20,6 @@ _DRAIN_BYTES_MAX = 64 * 1024
 _FIRST_BYTE_SECONDS_MAX = 20.0
 # How long the longer timeout applies to an origin after its last timeout.
 _SLOW_SECONDS = 60.0
-_SLOW_ORIGINS_MAX = 1000
 # A 429 or 503 with one of these headers limits the request rate, and not the number of connections.
 _LIMIT_HEADERS = ("Retry-After", "RateLimit")
 
@@ -35,12 +33,14 @@ class ByteConnections:
     `read_timeout_seconds` is how long a transfer may make no progress.
     """
 
-    def __init__(self, dialler: Dialler, executor: Executor, pool: Pool, *, read_timeout_seconds: float) -> None:
+    def __init__(
+        self, dialler: Dialler, executor: Executor, pool: Pool, hosts: Hosts, *, read_timeout_seconds: float
+    ) -> None:
         self._read_timeout_seconds = read_timeout_seconds
         self._dialler = dialler
         self._executor = executor
         self._pool = pool
-        self._first_byte_seconds: TTLCache[Origin, float] = TTLCache(_SLOW_ORIGINS_MAX, _SLOW_SECONDS)
+        self._hosts = hosts
         self._receiving: list[Origin] = []
         self._receiving_lock = threading.Lock()  # Threads can switch while a list compares its items.
 
@@ -59,7 +59,8 @@ class ByteConnections:
             Exception: any error of `receive`.
         """
         route = await self._dialler.route(hop.url)
-        seconds = max(self._first_byte_seconds.get(route.origin, 0.0), self._read_timeout_seconds)
+        record = self._hosts.get(hop.url.netloc)
+        seconds = record.first_byte_seconds if self._hosts.clock() < record.slow_until else self._read_timeout_seconds
 
         def transfer(connection: Connection) -> UpstreamResponse | OSError:
             """Make the request, and return the response, or the error that occurred before its headers arrived."""
@@ -89,7 +90,9 @@ class ByteConnections:
             if isinstance(result, UpstreamResponse):
                 return self._unless_too_many(route.origin, result)
             if isinstance(result, TimeoutError):
-                self._first_byte_seconds[route.origin] = min(2 * seconds, _FIRST_BYTE_SECONDS_MAX)
+                record = self._hosts.keep(hop.url.netloc)
+                record.first_byte_seconds = min(2 * seconds, _FIRST_BYTE_SECONDS_MAX)
+                record.slow_until = self._hosts.clock() + _SLOW_SECONDS
             if idle is None:
                 raise route.failed(result) from result
             # Upstream may close an idle connection at any time. A GET is safe to repeat (RFC 9110, section 9.2.2).

@@ -44,10 +44,11 @@ from tests.search.histories.versions import (
 
 Statuses = list[int]
 
-PULL_SECONDS, LATE_PULL_SECONDS = 35.0, 60.0
-"""How long ready content may take in any outage, and an image whose tag no keeper may have got from the registry.
+PULL_SECONDS, LATE_PULL_SECONDS = 20.0, 60.0
+"""How long ready content may take in any outage, and an image whose tag no keeper may have got from the registry."""
 
-A pull waits 20 s for a slow registry, but only once."""
+SILENT_PULL_SECONDS = 35.0
+"""The same for an image while the registry hangs. Its pull waits 20 s for a slow response, but only once."""
 
 NODE_URL = "http://localhost"
 
@@ -161,7 +162,7 @@ class Clients:
                 visit = Visit(self._world, machine, user, is_at_pod_listener=promise.is_at_pod_listener)
                 got[user] = ["no end"]
                 with suppress(TimeoutError):
-                    async with asyncio.timeout(PULL_SECONDS if is_prompt else LATE_PULL_SECONDS):
+                    async with asyncio.timeout(self._pull_seconds(tag) if is_prompt else LATE_PULL_SECONDS):
                         if is_image(tag):
                             got[user] = await self._pull_without_upstream(visit, version, password, is_prompt=is_prompt)
                         else:
@@ -171,7 +172,7 @@ class Clients:
                     return True
         message = f"{tag} is ready, but in the outage {outage!r}, {promise.client} at {machine.name} has got {got}"
         has_page = any((machine.name, user) in self._upstream.unjudged_pages for user in promise.users if user)
-        has_page |= outage == PAGE and any(promise.users) and not self._world.kept.can_judge_page(version)
+        has_page |= outage == PAGE and any(promise.users) and not self._world.kept.keepers(version)
         credentials = (user or ROBOT for user in promise.users if user or machine.has_credential)
         is_denied_again = any(self._world.ready.may_be_denied_again(one, version.repository) for one in credentials)
         limit = promise.limit_in(outage) or first_of(
@@ -183,7 +184,7 @@ class Clients:
     async def try_refused(self, machine: Machine, user: str, tag: str) -> None:
         self._world.counts[f"{kind_of(tag)} with a refused secret"] += 1
         with suppress(TimeoutError):
-            async with asyncio.timeout(PULL_SECONDS):
+            async with asyncio.timeout(self._pull_seconds(tag)):
                 if is_image(tag):
                     await self._get(
                         Visit(self._world, machine, user), tag_path(tag), user, {"Cache-Control": "max-stale"}
@@ -192,6 +193,9 @@ class Clients:
                     await self._download(machine, user, tag)
 
     # Requests
+
+    def _pull_seconds(self, tag: str) -> float:
+        return SILENT_PULL_SECONDS if is_image(tag) and self._upstream.outage == HANGS else PULL_SECONDS
 
     async def _pull_without_upstream(self, visit: Visit, ready: Version, password: int, *, is_prompt: bool) -> Statuses:
         headers, tag = {"User-Agent": "containerd/2", "Cache-Control": "max-stale"}, ready.tag

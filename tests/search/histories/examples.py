@@ -278,6 +278,14 @@ EXAMPLES = {
     "registry-sends-a-page": _history(
         _listed(CLOSED, "x"), _step("outage", PAGE, then=8), pools="xy", tried_in=(PAGE,)
     ),
+    "keeper-without-a-credential-gets-a-page": _history(
+        _step("pull", "b", "alice", CLOSED, then=6),
+        _listed(CLOSED, "x"),
+        _step("replace", "b", then=6),
+        pools="xy",
+        with_credential="",
+        tried_in=(PAGE,),
+    ),
     "image-is-listed-during-a-page": _history(
         _step("pull", "c", "bob", CLOSED_INDEX, then=2),
         _step("outage", PAGE, then=2),

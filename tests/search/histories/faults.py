@@ -277,6 +277,12 @@ FAULTS = {
     "keeper-needs-a-credential": _fault(
         9, {"starts", "expect_kept"}, ("keep/kinds/image.py", "if not is_locked_out or", "if True or")
     ),
+    "any-node-credential-stops-following": _fault(
+        9, {"starts", "expect_kept"}, ("access/background/node_login.py", " and not is_for_others", "")
+    ),
+    "only-a-credential-judges-a-page": _fault(
+        4, {"list team/app:1", "tried in: page"}, ("keep/kinds/image.py", "return denies_anonymous or ", "return ")
+    ),
     "tag-is-remembered": _fault(
         10,
         {"parity", "push"},
@@ -351,11 +357,6 @@ FAULTS = {
         ("access/build.py", "shares_imports=settings.air_gapped", "shares_imports=True"),
     ),
     "name-in-containerd-wins": _fault(11, {"parity", "retag"}, ("resolver/manifests.py", "[] if was_named else ", "")),
-    "node-without-egress-accepts-lookups": _fault(
-        12,
-        {"parity", "drop_egress"},
-        ("peer_rpc/request_collapsing.py", "if not work.done() and question.registry in unreachable:", "if False:"),
-    ),
 }
 
 FOUND_BY = {
@@ -403,6 +404,8 @@ FOUND_BY = {
     "containerd-never-tries-again": "pods-queue-at-a-silent-registry",
     "each-layer-adds-to-a-rate-limit": "pods-start-during-a-rate-limit",
     "keeper-needs-a-credential": "private-image-is-kept-without-a-node-credential",
+    "any-node-credential-stops-following": "node-credential-is-for-other-repositories",
+    "only-a-credential-judges-a-page": "keeper-without-a-credential-gets-a-page",
     "tag-is-remembered": "tag-of-an-open-registry-moves",
     "pull-by-digest-asks-nobody": "secret-is-revoked-before-a-pull-by-digest",
     "verdict-lasts-five-minutes": "layer-is-read-after-its-verdict-has-expired",
@@ -417,7 +420,6 @@ FOUND_BY = {
     "missed-denial-is-not-repeated": "node-is-away-during-a-denial",
     "import-is-shared": "debug-build-is-imported",
     "name-in-containerd-wins": "image-gets-another-tag-in-containerd",
-    "node-without-egress-accepts-lookups": "one-node-has-no-egress",
     "cached-counts-as-open": "facts-are-lost-in-an-outage",
     "refusal-covers-one-digest": "one-of-two-images-is-refused",
 }

@@ -98,7 +98,7 @@ class Images:
         answers = [one for one in self._upstream.answers[request.answers :] if (one.node, one.user) == (node, user)]
         if repository in self._upstream.once_private:
             self._visits[machine, request.visit.user, image] = None
-        if self._upstream.outage == PAGE and not self._world.kept.can_judge_page(image):
+        if self._upstream.outage == PAGE and not self._world.kept.keepers(image):
             self._got_page |= {(user, repository), (ROBOT, repository)}
         if reply.status == 200:
             if reply.body != image.parts[digest]:
@@ -239,7 +239,7 @@ class Images:
         answers = upstream.answers_to(user, image.repository, since=machine.answers_before)
         was_missing = any((one.node, one.status) == (machine.name, 404) and one.reference in names for one in answers)
         is_paged = self.got_page(user, image.repository) or (
-            upstream.outage == PAGE and not self._world.kept.can_judge_page(image)
+            upstream.outage == PAGE and not self._world.kept.keepers(image)
         )
         return first_of(
             {

@@ -102,11 +102,6 @@ class Kept:
         """The nodes that call a version ready."""
         return [one for one in self._machines if version in one.ready()]
 
-    def can_judge_page(self, image: Version) -> bool:
-        """Whether some keeper can send the request that tells a maintenance page from a login page."""
-        is_private = is_image(image.tag) and image.repository in self._upstream.once_private
-        return any(one.has_credential or not is_private for one in self.keepers(image))
-
     def newest(self, tag: str) -> Version | None:
         """The version that all platforms keep."""
         versions = {version for (one, _), version in self._newest.items() if one == tag}

@@ -33,7 +33,7 @@ class Limit(Enum):
     REFUSED_ELSEWHERE = ACCESS, "It gets no private content of the repository, whatever other nodes have recorded."
     SPREAD_DENIAL = ACCESS, "a 401 or 403 on one node applies to all nodes in an outage"
     REFUSED_PART = ACCESS, "Any other 404, another 4xx, or a login page | Only the requested blob, file or manifest"
-    UNJUDGED_PAGE = ACCESS, "Cannot send the request, as without a credential or in the pause after a 429 | A denial."
+    UNJUDGED_PAGE = ACCESS, "Cannot send the request, as in the pause after a 429 | A denial."
     LATE_DENIAL = ACCESS, "a denial that has just ended can return, until upstream accepts the credential again"
     LOST_RECORD = ACCESS, "Access that is not known to be authorized is denied, even if its record was merely lost."
     EVICTED = ACCESS, "assumes that some node still has the content"

@@ -92,6 +92,13 @@ EXAMPLES = {
         Step("expect_kept", (f"{RED}:all",)),
         Step("replace", ("a",), 9),
     ),
+    "node-credential-is-for-other-repositories": _history(
+        _start("a", "alice", f"{RED}:all"),
+        Step("list", (ALL, f"{RED}:all", None, 2)),
+        Step("expect_kept", (f"{RED}:all",)),
+        Step("replace", ("a",), 9),
+        with_credential="abc",
+    ),
     "firewall-blocks-the-nodes": _history(_start("a", None, f"{OPEN}:1"), nodes="ab", tried_in=(FIREWALL,)),
     "only-the-token-server-is-down": _history(
         _start("a", "alice", f"{RED}:all"), nodes="ab", has_tokens=True, tried_in=(NO_TOKENS,)
