@@ -172,7 +172,8 @@ class RegistryCheck:
         if (login := (await facts.principals(request, request.client)).login) is None:
             return False
         scope, principal = login
-        if isinstance(error, LoginDenied) and not facts.of(scope).denies(principal):
+        # Without an error, the node credential has worked, and has hidden how the secret was denied.
+        if isinstance(error, LoginDenied | None) and not facts.of(scope).denies(principal):
             location = replace(image.location, authorization=secret)
             if await self.access.requests.context.upstream.registries.rejects_password(location):
                 await facts.record_rejected(request, scope, principal)

@@ -66,7 +66,7 @@ class Drill:
     fetches: bool
     show_progress: ShowProgress
     _failures: Counter[str] = field(default_factory=Counter)
-    _final: dict[tuple[str, Credential | None], RegistryVerdict] = field(default_factory=dict)
+    _rejected: dict[tuple[str, Credential | None], RegistryVerdict] = field(default_factory=dict)
     _remarks: list[str] = field(default_factory=list)
 
     def run(self, inventory: Inventory) -> Results:
@@ -123,8 +123,10 @@ class Drill:
 
     def _check(self, check: Check, running: Collection[Digest], platforms: Collection[str]) -> RegistryVerdict:
         registry = check.image.registry
-        if (final := self._final.get(check.login)) is not None:
-            return final
+        rejected = self._rejected.get(check.login)
+        # Without an error, the node credential has worked in the secret's place, and other images need that too.
+        if rejected is not None and rejected.error is not None:
+            return rejected
         if self._failures[registry] >= FAILURES_MAX:
             return RegistryVerdict(outcome="unanswered", error=None, fetched_bytes=0)
         request = RegistryCheckRequest(
@@ -134,11 +136,12 @@ class Drill:
             fetch=self.fetches,
         )
         node = replace(self.node, silence_seconds=CHECK_SECONDS)
-        verdict = api.check_at_registry(node, request, _header(check), self.key)
+        verdict = api.check_at_registry(node, request, None if rejected else _header(check), self.key)
         self._failures[registry] = self._failures[registry] + 1 if verdict.outcome == "unanswered" else 0
-        # Without an error, the node credential has worked in the secret's place, and other images need that too.
-        if verdict.outcome == "rejected" and verdict.error is not None:
-            self._final[check.login] = verdict
+        if rejected is not None:
+            return verdict if verdict.outcome == "unanswered" else verdict.model_copy(update={"outcome": "rejected"})
+        if verdict.outcome == "rejected":
+            self._rejected[check.login] = verdict
         return verdict
 
     def _simulate(self, pull: Pull) -> SimulatedPull:

@@ -177,6 +177,17 @@ def test_node_credential_covers_a_pod_without_a_secret(tmp_path: Path) -> None:
         assert cluster.in_outage("app") == image
 
 
+def test_rejected_password_is_not_tried_again_while_the_node_credential_works(tmp_path: Path) -> None:
+    auths = write_auths(tmp_path, {"reg.test": {"auth": BOB.removeprefix("Basic ")}})
+    with running_cluster(tmp_path, "--registry-auth", str(auths)) as cluster:
+        images = {f"app{number}": cluster.push(f"app{number}", BOB) for number in range(6)}
+        pods = [pod(one, name(one), "login") for one in images]
+        report = cluster.drill(*pods, login(wrong := basic("alice", "wrong")), fetches=True)
+        assert [one.authorization for one in cluster.registry.origin.asked_for("/token")].count(wrong) <= 3
+        assert set(obstacles(report).values()) == {None}
+        assert report["denied_secrets"] == [{"secret": "default/login", "denied_in": ["reg.test"]}]
+
+
 @pytest.mark.parametrize(
     ("hosts", "consent", "by_tag", "by_digest"),
     [
