@@ -16,6 +16,8 @@ from app.upstream.auth.credentials import Credential
 _KEEP = "add the image to peerd.keep"
 _FETCH = "run the drill with --fetch"
 
+_NO_PEERD = "peerd is not running on the node of a pod", "let peerd run on such nodes, or move the workload"
+
 _WHATEVER_THE_REGISTRY_SAYS = {
     "not_linux": ("peerd runs only on Linux", "put the image into your node image"),
     "not_mirrored": ("peerd does not mirror {registry}", "add {registry} to peerd.hosts"),
@@ -102,6 +104,8 @@ def report_of(inventory: Inventory, results: Results) -> Report:
 
 def _image_report(pull: Pull, secrets: Sequence[str], results: Results) -> ImageReport:
     result = results.pulls[pull]
+    if pull.lacks_peerd and result.obstacle != "not_linux":
+        return ImageReport(str(pull.image), pull.platform, result.nodes, "no_peerd", *_NO_PEERD)
     reason, step = _advice(pull, secrets, result, [results.verdicts[one] for one in checks_of(pull)])
     return ImageReport(str(pull.image), pull.platform, result.nodes, result.obstacle, reason, step)
 

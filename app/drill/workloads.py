@@ -6,7 +6,7 @@ A workload is the controller of some pods, such as a Deployment, or a pod withou
 import re
 from base64 import b64decode
 from collections import defaultdict
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Container, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from functools import partial
 from typing import Any
@@ -48,12 +48,14 @@ class Pull:
         platform: such as `linux/amd64`.
         credentials: those that the kubelet would try for the image, in order.
         absent_secrets: the names of the pod's pull secrets that are not in the input.
+        lacks_peerd: whether one of the workload's pods is on a node without a peerd pod, such as a Fargate node.
     """
 
     image: ImageReference
     platform: str
     credentials: tuple[Credential, ...]
     absent_secrets: tuple[str, ...]
+    lacks_peerd: bool
 
 
 @dataclass(frozen=True, slots=True, order=True)
@@ -118,6 +120,7 @@ class _Collector:
         self._nodes_of: defaultdict[_Template, set[str]] = defaultdict(set)
         self._running: defaultdict[ImageReference, set[Digest]] = defaultdict(set)
         self._secrets: dict[str, Keyring] = {}
+        self._with_peerd: set[str] = set()
         self._pods = 0
         self._kept_length = 0
 
@@ -139,9 +142,12 @@ class _Collector:
             raise BadRequest("the input has pods but no nodes, so their platforms are unknown; get nodes,pods")
         pulls: defaultdict[Workload, dict[Pull, tuple[str, ...]]] = defaultdict(dict)
         in_cluster, count = sorted(set(self._platforms.values())), 0
+        # The input of one namespace has no peerd pods, and then does not show where peerd runs.
+        without_peerd = self._platforms.keys() - self._with_peerd if self._with_peerd else set()
         for template, nodes in self._current_templates():
             of_pods = sorted({self._platforms[node] for node in nodes if node in self._platforms})
-            pulls[template.workload] |= self._pulls(template, of_pods or _possible(template, in_cluster))
+            lacking = {self._platforms[node] for node in nodes & without_peerd}
+            pulls[template.workload] |= self._pulls(template, of_pods or _possible(template, in_cluster), lacking)
             count += len(template.images) * len(of_pods or in_cluster)
             _limit(count, PULLS_MAX, f"{PULLS_MAX:,} images in its workloads")
         return Inventory(pulls, self._running, self._secrets)
@@ -151,13 +157,18 @@ class _Collector:
         newest = {one.workload: one.minute for one in sorted(self._nodes_of, key=lambda one: one.minute)}
         return ((one, nodes) for one, nodes in self._nodes_of.items() if one.minute == newest[one.workload])
 
-    def _pulls(self, template: _Template, platforms: Iterable[str]) -> Iterator[tuple[Pull, tuple[str, ...]]]:
+    def _pulls(
+        self, template: _Template, platforms: Iterable[str], lacking: Container[str]
+    ) -> Iterator[tuple[Pull, tuple[str, ...]]]:
+        """Yield a template's pulls. `lacking` has the platforms on which a pod's node has no peerd."""
         present = {name: self._secrets[name] for name in template.secrets if name in self._secrets}
         absent = tuple(name for name in template.secrets if name not in present)
         for image in template.images:
             credentials = credentials_for(image, (entry for keyring in present.values() for entry in keyring))
             names = tuple(name for name, keyring in present.items() if credentials_for(image, keyring))
-            yield from ((Pull(image, platform, credentials, absent), names) for platform in platforms)
+            yield from (
+                (Pull(image, platform, credentials, absent, platform in lacking), names) for platform in platforms
+            )
 
     def _add_node(self, node: Node) -> None:
         if (info := node.status.node_info).architecture:  # A node has none until its kubelet has reported.
@@ -174,6 +185,9 @@ class _Collector:
         _limit(self._pods, PODS_MAX, f"{PODS_MAX:,} pods")
         workload, spec = _workload(pod), pod.spec
         has_ended = pod.status.phase in ("Succeeded", "Failed") and workload.kind != "CronJob"
+        if pod.metadata.labels.get("app") == "peerd":
+            self._with_peerd.add(spec.node_name)
+            self._retain(spec.node_name)
         if has_ended or pod.metadata.labels.get("app") in _OWN_APPS:
             return
         images = []

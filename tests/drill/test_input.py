@@ -47,7 +47,7 @@ def pulls_in(*objects: Object) -> list[workloads.Pull]:
 )
 def test_forms_of_input(text: str, read_length: int, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(json_objects, "_READ_LENGTH", read_length)
-    pull = workloads.Pull(ImageReference.parse(APP), "linux/amd64", (ALICE,), ())
+    pull = workloads.Pull(ImageReference.parse(APP), "linux/amd64", (ALICE,), (), lacks_peerd=False)
     assert read(text).pulls == {Workload("default", "Pod", "web"): {pull: ("default/login",)}}
 
 
