@@ -59,6 +59,11 @@ class ContentVersion[T]:
     is_public: bool = False
     usable_until: float = math.inf
 
+    @property
+    def is_resolved(self) -> bool:
+        """Whether upstream has resolved a name to this version."""
+        return self.seen_at < math.inf
+
     def with_size(self, size: int | None) -> ContentVersion[T]:
         """Return a copy of this version with another size.
 

@@ -231,7 +231,9 @@ class ClusterFacts:
         host = self.local.host_id(request.location.host) if request.digest_version is not None else ""
         viewers = list(client.current)
         is_member = outcome is Outcome.MEMBER or known.is_member(client.presented)
-        if request.is_in_registry and (needed_credential or is_member):
+        # A member can get any public manifest by its digest, which does not show that its tag names it for members.
+        is_public_by_digest = is_about_scope and not version.is_resolved
+        if request.is_in_registry and (needed_credential or (is_member and not is_public_by_digest)):
             viewers = [SOME_CREDENTIAL, *(() if is_member and not was_refused else viewers)]
         facts: list[Fact] = [Verdict(one, outcome, date, client.user) for one in client.current]
         facts += [Contains(content, one, date, version.size, host) for one in viewers]

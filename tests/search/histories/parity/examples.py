@@ -163,6 +163,11 @@ EXAMPLES = {
         _step("read", ALL, None, f"{GROUP}:1", GROUP, "local"),
         _start("a", None, f"{GROUP}:1"),
     ),
+    "member-has-pulled-the-digest-of-strangers": _history(
+        _start("a", "alice", f"{GROUP}:1", 4),
+        _start("b", "eve", f"{GROUP}:1", 4),
+        _step("drill", "--fetch"),
+    ),
     **{
         f"stranger-has-pulled-the-tag-after-a-member{ending}": _history(
             _start("a", "ann", f"{GROUP}:1", 4),
