@@ -67,7 +67,8 @@ class Kept:
             answers = self._upstream.answers_to(None, image.repository)
             verdicts = [one.is_allowed for one in answers if one.at < time.monotonic() - REACH_SECONDS]
             is_public = image.repository not in self._upstream.private or verdicts[-1:] != [False]
-            if image in self._public or (is_public and any(one.reference == image.id for one in answers)):
+            was_shown = any((one.status, one.reference) == (200, image.id) for one in answers)
+            if image in self._public or (is_public and was_shown):
                 self._public[image] = time.monotonic()
 
     def _kept_images(self) -> set[Version]:

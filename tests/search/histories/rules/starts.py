@@ -6,7 +6,7 @@ from dataclasses import dataclass, replace
 from enum import Enum
 from typing import Any
 
-from tests.search.histories.clients import PULL_SECONDS
+from tests.search.histories.clients import PULL_SECONDS, SILENT_PULL_SECONDS
 from tests.search.histories.machine import Machine
 from tests.search.histories.rules.limits import Limit, first_of
 from tests.search.histories.rules.ready import REPEAT_SECONDS
@@ -166,7 +166,7 @@ class Starts:
                 rows = rows | {Row.SECRET: Limit.HIDDEN_FROM_NODE}
             limit = None if None in rows.values() else next(iter(rows.values()))
             self._world.excuse(Violation(9, f"{what}, against the rows {[row.name for row in rows]}"), limit)
-        elif rows and seconds > (PULL_SECONDS if outage in (DROPS, HANGS) else QUICK_PULL_SECONDS):
+        elif rows and seconds > {DROPS: PULL_SECONDS, HANGS: SILENT_PULL_SECONDS}.get(outage, QUICK_PULL_SECONDS):
             raise Violation(9, f"{what}, and has taken {seconds:.0f} s")
         elif rows:
             counts.update(row.value for row in rows)
