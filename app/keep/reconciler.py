@@ -246,7 +246,7 @@ class Reconciler:
         goal = progress.goal
         if progress.failures:
             yield AdvertisementKind.FAILS.about(goal.id)
-        if progress.refusal and self._kept_copies.get(goal.id):
+        if progress.needs_other_credential and self._kept_copies.get(goal.id):
             yield AdvertisementKind.REFUSED.about(goal.id)
         if (kept_copy := self._kept_copies.get(goal.id)) and (kept_copy.is_deleted or not progress.is_resolved):
             yield AdvertisementKind.IRREPLACEABLE.about(goal.id)

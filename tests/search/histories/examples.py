@@ -286,6 +286,14 @@ EXAMPLES = {
         with_credential="",
         tried_in=(PAGE,),
     ),
+    "keeper-without-a-credential-has-a-closed-copy": _history(
+        _step("list", ALL, CLOSED_INDEX, "each", 1, then=6),
+        _step("damage", "c", "bytes", CLOSED_INDEX, then=0.5),
+        _step("delete", CLOSED_INDEX, then=2),
+        pools="yxy",
+        with_credential="ab",
+        has_provider=True,
+    ),
     "image-is-listed-during-a-page": _history(
         _step("pull", "c", "bob", CLOSED_INDEX, then=2),
         _step("outage", PAGE, then=2),
