@@ -11,7 +11,7 @@ from app.access.records.principals import PrincipalNames
 from app.access.request import ContentVersion
 from app.access.rules.decision import ANONYMOUS, Identity
 from app.access.rules.facts import PASSWORDS_MAX, PRINCIPALS_MAX
-from app.access.rules.policy import POLICIES, Mode
+from app.access.rules.policy import Mode
 from app.content.key import ContentKey
 from app.content.requester import Requester
 from app.errors import ContentUnknown, Unobtainable, UpstreamDenied, UpstreamUnavailable
@@ -127,12 +127,10 @@ async def test_login_page_with_another_size_is_no_consent(authorizers: Authorize
         authorizers.begin_outage()
 
 
-async def test_denial_is_repeated_briefly_without_a_request(authorizers: Authorizers) -> None:
+async def test_new_permission_works_at_once(authorizers: Authorizers) -> None:
     node = authorizers.node()
     assert not await node.admits(LAYER, ALICE)
-    authorizers.registry.sizes, authorizers.registry.asked = {ALICE: SIZE}, []
-    assert (await node.admits(LAYER, ALICE), authorizers.registry.asked) == (False, [])
-    authorizers.now += POLICIES[Mode.AUTO].repeat_seconds
+    authorizers.registry.sizes = {ALICE: SIZE}
     assert await node.admits(LAYER, ALICE)
 
 
@@ -365,13 +363,13 @@ async def test_strict_node_believes_no_other_and_serves_public_content_for_an_ho
 
 
 @pytest.mark.parametrize("is_kept", [True, False])
-async def test_404_is_repeated_unless_the_scope_is_kept(authorizers: Authorizers, is_kept: bool) -> None:
+async def test_blob_that_is_pushed_after_a_404_is_served_at_once(authorizers: Authorizers, is_kept: bool) -> None:
     node = authorizers.node()
     authorizers.keepers = [node] if is_kept else None
     authorizers.registry.failure = ContentUnknown("404")
     assert not await node.admits(LAYER)
     authorizers.registry.failure, authorizers.registry.sizes = None, {ANONYMOUS: SIZE}
-    assert await node.admits(LAYER) is is_kept
+    assert await node.admits(LAYER)
 
 
 async def test_copy_needs_a_proof_that_its_repository_contains_it(authorizers: Authorizers) -> None:

@@ -129,9 +129,9 @@ class Authorizer:
             return None
         for identity in (one for one in identities if one.expires_at > time.time()):
             cached = self.check_cache.get(request, identity, self.ttl_seconds)
-            if not (isinstance(cached, Authorized) or self._is_fresh(request, identity)):
+            if not (cached or self._is_fresh(request, identity)):
                 continue
-            size = cached.size if isinstance(cached, Authorized) else None
+            size = cached.size if cached else None
             if self.policy.uses_records:
                 known = Knowledge(content=content_id(request.key), facts=self.facts.of(request.scope))
                 client = await self.facts.principals(request, identity, is_accepted=True)
@@ -139,7 +139,7 @@ class Authorizer:
                     known,
                     client,
                     fresh_since=now_ms() - 1000 * self.ttl_seconds,
-                    is_checked=isinstance(cached, Authorized),
+                    is_checked=cached is not None,
                     is_manifest=isinstance(request.location, ManifestInRegistry),
                 )
                 if proof is None:
@@ -286,7 +286,9 @@ class Authorizer:
         self, request: AccessRequest[T], lookup: UpstreamLookup[T], identity: Identity, login: Login
     ) -> _Response:
         """Ask upstream with one identity. A refusal is recorded and raised."""
-        if (denial := self._cached_denial(request, identity, login)) is not None:
+        denial = self.check_cache.repeated_denial(request, identity, self.ttl_seconds)
+        # A client that can log in must get that chance before any token is used.
+        if denial is not None and (not login.stops_at_challenge or schemes_of(denial) == {"basic"}):
             self.metrics.count_access_check("refused", "memory")
             raise anew(denial)
         try:
@@ -324,25 +326,6 @@ class Authorizer:
         response_age = time.time() - version.seen_at
         self.metrics.count_access_check("given", "memory" if response_age > took else "upstream")
         return _Response(version, max(took + login_age, response_age))
-
-    def _cached_denial(self, request: AccessRequest[Any], identity: Identity, login: Login) -> PeerdError | None:
-        """Return a recent refusal that should be repeated without asking upstream, or None.
-
-        A cached 404 is not used for a scope on the keep list. Upstream may have gone down since, and the client should
-        then get the kept copy.
-        """
-        seconds = min(self.ttl_seconds, self.policy.repeat_seconds)
-        denial = self.check_cache.repeated_denial(request, identity, seconds)
-        if login.stops_at_challenge:  # The client must get the chance to log in before any token is used.
-            return denial if denial is not None and schemes_of(denial) == {"basic"} else None
-        if denial is not None:
-            return denial
-        if request.begins_pull or (request.key is None and not self.policy.repeats_for_names):
-            return None
-        result = self.check_cache.get(request, identity, seconds)
-        if isinstance(result, ContentUnknown) and request.scope in self.kept.scopes():
-            return None
-        return result if isinstance(result, self.policy.cached_denials) else None
 
     async def _accept[T](
         self,

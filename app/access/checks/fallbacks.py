@@ -11,7 +11,7 @@ from functools import partial
 from typing import Any, NoReturn
 
 from app.access.outages import Fallback
-from app.access.records.check_cache import Authorized, CheckCache
+from app.access.records.check_cache import CheckCache
 from app.access.records.cluster import ClusterFacts
 from app.access.request import AccessRequest, ContentVersion, Kept, KeptTag, StaleKind, UpstreamLookup, check_size
 from app.access.rules.decision import (
@@ -69,7 +69,7 @@ class Fallbacks:
         - A fallback that raises upstream's error once the request's `timeout_seconds` have passed.
         - The reason why the client's own identity is denied.
         """
-        only_in_outage: list[Fallback[ContentVersion[T]]] = []
+        only_in_outage: Fallback[ContentVersion[T]] | None = None
         consulted: dict[ContentKey, Knowledge] = {}
         denied = Denied.UNKNOWN
         for identity in dict.fromkeys((request.client, *request.identities, request.client.plain, ANONYMOUS)):
@@ -97,10 +97,8 @@ class Fallbacks:
                 return fallback
             # Only `--consent cluster` may serve kept content after mere silence. An imported image needs a real outage.
             is_prompt = known.is_unrestricted_by_policy and known.is_kept
-            only_in_outage.append(replace(fallback, needs_outage=True, accepts_silence=is_prompt))
-        if only_in_outage:
-            return only_in_outage[0]
-        return self._error(request, consulted.values()) or denied
+            only_in_outage = only_in_outage or replace(fallback, needs_outage=True, accepts_silence=is_prompt)
+        return only_in_outage or self._error(request, consulted.values()) or denied
 
     def _error(self, request: AccessRequest[Any], consulted: Iterable[Knowledge]) -> Fallback[Any] | None:
         """Return a fallback that raises an error, for a client that may read no version; None if it should wait."""
@@ -195,10 +193,9 @@ class Fallbacks:
         if not self.policy.uses_records:
             seconds = max(self.ttl_seconds, PUBLIC_SECONDS) if identity == ANONYMOUS else self.ttl_seconds
             cached = self.check_cache.get(request, identity, seconds)
-            return Allowed() if isinstance(cached, Authorized) and cached.key == key else Denied.UNKNOWN
-        if identity != ANONYMOUS and not (
-            known.facts or known.of_parent or self.facts.of(UNKNOWN_SCOPE).about(known.content)
-        ):
+            return Allowed() if cached and cached.key == key else Denied.UNKNOWN
+        has_facts = known.facts or known.of_parent or self.facts.of(UNKNOWN_SCOPE).about(known.content)
+        if identity != ANONYMOUS and not has_facts:
             return Denied.UNKNOWN  # This saves the slow hashing of the credential.
         client = await self.facts.client_in(request, key, identity, known)
         is_pod = request.location.requester is Requester.POD

@@ -156,7 +156,7 @@ class Refusals:
     async def _record(
         self, request: AccessRequest[Any], identity: Identity, error: PeerdError, outcome: Outcome | None
     ) -> None:
-        self.check_cache.put(request, identity, anew(error), requested_at=self.check_cache.clock())
+        self.check_cache.forget(request, identity)
         if outcome is None:
             return
         self.check_cache.note_refused(request, identity, anew(error))

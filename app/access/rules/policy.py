@@ -5,7 +5,6 @@ from enum import StrEnum
 from typing import Final
 
 from app.content.requester import Requester
-from app.errors import PeerdError, UpstreamDenied
 
 
 class Mode(StrEnum):
@@ -37,12 +36,6 @@ class AccessPolicy:
             hosts.
         asks_anonymously_first: whether an anonymous request is tried before a credential, if both may be used. In a
             scope where upstream has denied the last anonymous request, credentials are tried first regardless.
-        cached_denials: the class of errors that are cached, so that a client's retry gets the same error without a
-            request to upstream.
-        repeat_seconds: how long such an error is cached. Clients retry at once, but new permissions should take effect
-            soon.
-        repeats_for_names: whether errors are also cached for requests by URL or model name, and not only for requests
-            by digest.
         records_denials: whether denials are recorded. This is off when a keeper tests what a pod would get.
         shares_imports: whether images that were imported into containerd are shared even if they are not kept.
         checks_each_pull: whether a pull by digest asks the registry however fresh the verdict is. `--consent-ttl` turns
@@ -58,9 +51,6 @@ class AccessPolicy:
     uses_node_credential: bool = True
     accepts_any_host: bool = True
     asks_anonymously_first: bool = True
-    cached_denials: type[PeerdError] = PeerdError
-    repeat_seconds: float = 2.0
-    repeats_for_names: bool = False
     records_denials: bool = True
     shares_imports: bool = False
     checks_each_pull: bool = True
@@ -91,8 +81,5 @@ POLICIES: Final = {
         uses_node_credential=False,
         accepts_any_host=False,
         asks_anonymously_first=False,
-        cached_denials=UpstreamDenied,  # Not a 404, because the content may be pushed at any moment.
-        repeat_seconds=30.0,
-        repeats_for_names=True,
     ),
 }
