@@ -146,10 +146,11 @@ type FindFallback[T] = Callable[[], Coroutine[Any, Any, Fallback[T] | Denied | N
 """Looks for a fallback. If there is none, it returns None, or a `Denied` with the reason."""
 
 
+@dataclass(eq=False, repr=False)
 class OutageDetector:
     """Runs lookups at upstream, and serves their fallbacks if upstream fails or is too slow.
 
-    Args:
+    Attributes:
         hosts: the records of how each host is doing.
         probe: tests whether the upstream of a location is down, with a timeout in seconds.
         tasks: owns the lookups that continue in the background.
@@ -158,25 +159,16 @@ class OutageDetector:
         peer_delay: returns how many seconds a live peer may currently need to respond.
     """
 
-    def __init__(
-        self,
-        hosts: Hosts,
-        probe: Callable[[Requested, float], Awaitable[Probed]],
-        *,
-        tasks: Tasks,
-        ttl_seconds: float,
-        verdict_seconds: float = math.inf,
-        peer_delay: Callable[[], float] = lambda: 0.0,
-    ) -> None:
-        self._pull_seconds = min(PULL_SECONDS, verdict_seconds)
-        self._peer_delay = peer_delay
-        self._send_probe = probe
-        self._tasks = tasks
-        self._hosts = hosts
-        self._clock = hosts.clock
-        self._served: TTLCache[Hashable, tuple[Fallback[Any], PeerdError]] = TTLCache(
-            SERVED_MAX, min(REUSE_SECONDS, ttl_seconds), hosts.clock
-        )
+    hosts: Hosts
+    probe: Callable[[Requested, float], Awaitable[Probed]]
+    tasks: Tasks
+    ttl_seconds: float
+    verdict_seconds: float = math.inf
+    peer_delay: Callable[[], float] = lambda: 0.0
+
+    def __post_init__(self) -> None:
+        self._clock, reuse_seconds = self.hosts.clock, min(REUSE_SECONDS, self.ttl_seconds)
+        self._served = TTLCache[Hashable, tuple[Fallback[Any], PeerdError]](SERVED_MAX, reuse_seconds, self._clock)
         self._with_fallback = Counter[Hashable]()
         self._background: set[asyncio.Task[Any]] = set()
 
@@ -298,7 +290,7 @@ class OutageDetector:
     ) -> Fallback[T] | None:
         """Wait briefly for the lookup `asking`. If it is still running then, return its fallback, if there is one."""
         seconds_max = LATE_LAYER_SECONDS if isinstance(location, BlobInRegistry) else LATE_SUSPICION_SECONDS
-        seconds = min(SUSPICION_SECONDS + self._peer_delay(), seconds_max)
+        seconds = min(SUSPICION_SECONDS + self.peer_delay(), seconds_max)
         is_suspect = _is_suspect(self._outage(location), waiter)
         await asyncio.wait({asking}, timeout=KNOWN_SUSPICION_SECONDS if is_suspect else seconds)
         found = None if asking.done() else await _unless_done(asking, find_fallback())
@@ -339,14 +331,14 @@ class OutageDetector:
 
     async def _probe(self, waiter: Waiter, location: Requested) -> Outage:
         outage = self._kept_outage(location)
-        outage.probed = await self._send_probe(location, _probe_seconds(outage, waiter))
+        outage.probed = await self.probe(location, _probe_seconds(outage, waiter))
         return outage
 
     def _outage(self, location: Requested) -> Outage:
-        return self._hosts.get(location.host, location.requester).outage
+        return self.hosts.get(location.host, location.requester).outage
 
     def _kept_outage(self, location: Requested) -> Outage:
-        return self._hosts.keep(location.host, location.requester).outage
+        return self.hosts.keep(location.host, location.requester).outage
 
     def _note_wait(self, waiter: Waiter, location: Requested, seconds: float) -> None:
         """Record that a lookup has got no response within `seconds`."""
@@ -356,7 +348,7 @@ class OutageDetector:
     def _spare_rest_of_pull(self, waiter: Waiter, location: Requested, failure: PeerdError) -> None:
         """Let a lookup's failure stand for the client's next requests, unless they begin a new pull."""
         earlier = self._kept_outage(location).clients.setdefault(waiter.client, Unanswered())
-        earlier.of_pull, earlier.pull_ends_at = failure, self._clock() + self._pull_seconds
+        earlier.of_pull, earlier.pull_ends_at = failure, self._clock() + min(PULL_SECONDS, self.verdict_seconds)
 
     @contextmanager
     def _waiting_with_fallback(self, client: Hashable) -> Iterator[None]:
@@ -371,7 +363,7 @@ class OutageDetector:
         if asking.done() or len(self._background) >= BACKGROUND_MAX:
             asking.cancel()
             return
-        waiting = self._tasks.create_task(asyncio.wait({asking}, timeout=BACKGROUND_SECONDS), name=asking.get_name())
+        waiting = self.tasks.create_task(asyncio.wait({asking}, timeout=BACKGROUND_SECONDS), name=asking.get_name())
         self._background.add(waiting)
         waiting.add_done_callback(self._background.discard)
         waiting.add_done_callback(lambda _: asking.cancel())

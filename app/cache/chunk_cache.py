@@ -302,6 +302,14 @@ class ChunkCache:
                 self.forget(oldest)
         return entry
 
+    def create_or_scratch(self, meta: Meta) -> Entry:
+        """Return the result of `create`, or a temporary entry if the disk refuses a new one."""
+        try:
+            return self.create(meta)
+        except OSError as error:
+            log.warning("%s is served without being cached: %s", meta.key, error)
+            return self.scratch(meta)
+
     def scratch(self, meta: Meta) -> Entry:
         """Return a temporary entry for a single client, outside the cache.
 

@@ -5,7 +5,6 @@ node's cache, then other nodes and containerd, then upstream. The chosen key dec
 (`app.content.key`).
 """
 
-import logging
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field, replace
@@ -44,8 +43,6 @@ from app.resolver.file_versions import FileVersions
 from app.resolver.fingerprints import Fingerprints
 from app.resolver.resolver import Resolver
 from app.resolver.tag_answers import NoTagPeers, TagPeers
-
-log = logging.getLogger(__name__)
 
 
 @dataclass(frozen=True, slots=True)
@@ -357,12 +354,10 @@ class BlobFinder:
         - A blob is too large: ContentUnknown is raised, because the blob could not be verified.
         - The disk fails: the result has a temporary entry.
         """
-        if stat.size is not None and chunk_count(stat.size, self.cache.chunk_size) > CHUNKS_MAX:
-            if digest is not None:
+        if stat.size is None or chunk_count(stat.size, self.cache.chunk_size) > CHUNKS_MAX:
+            if stat.size is not None and digest is not None:
                 raise ContentUnknown(f"{key} reportedly has {stat.size} bytes, more than this node can verify")
-            return Found(Content(key, None, stat.size, stat, location), None)
-        if stat.size is None:
-            return Found(Content(key, None, 0, stat, location), None)
+            return Found(Content(key, None, stat.size or 0, stat, location), None)
         meta = Meta(
             key,
             stat.size,
@@ -374,11 +369,7 @@ class BlobFinder:
             kind="blob" if isinstance(location, BlobInRegistry) else "file",
             source=location.host,
         )
-        try:
-            entry = self.cache.create(meta)
-        except OSError as error:
-            log.warning("%s is served without being cached: %s", key, error)
-            entry = self.cache.scratch(meta)
+        entry = self.cache.create_or_scratch(meta)
         return Found(self._content(entry, location, stat), entry)
 
     def _content(self, entry: Entry, location: Location | None, stat: Stat | None = None) -> Content:

@@ -9,6 +9,7 @@ import logging
 import sys
 from collections.abc import AsyncGenerator, Callable, Sequence
 from contextlib import aclosing
+from dataclasses import dataclass
 from typing import Literal
 
 from app.cache.entry import Entry
@@ -26,10 +27,11 @@ log = logging.getLogger(__name__)
 _BUFFER_BYTES = 16 << 10
 
 
+@dataclass(eq=False, repr=False)
 class Documents:
     """Stores and fetches the documents of one kind.
 
-    Args:
+    Attributes:
         reader: fetches documents from other nodes into its cache.
         metadata_sources: other nodes, and containerd.
         kind: distinguishes these documents from other content in the cache.
@@ -37,21 +39,14 @@ class Documents:
         is_type: returns whether a media type belongs to these documents.
     """
 
-    def __init__(
-        self,
-        reader: Reader,
-        metadata_sources: Sequence[MetadataSource],
-        *,
-        kind: Literal["manifest", "file"],
-        size_max: int,
-        is_type: Callable[[str | None], bool],
-    ) -> None:
-        self.cache = reader.cache
-        self._reader = reader
-        self._metadata_sources = metadata_sources
-        self._kind: Literal["manifest", "file"] = kind
-        self._size_max = size_max
-        self._is_type = is_type
+    reader: Reader
+    metadata_sources: Sequence[MetadataSource]
+    kind: Literal["manifest", "file"]
+    size_max: int
+    is_type: Callable[[str | None], bool]
+
+    def __post_init__(self) -> None:
+        self.cache = self.reader.cache
 
     async def cached_or_fetched(self, digest: Digest, source: str, *, is_private: bool = False) -> Entry | None:
         """Return the document's entry from this node's cache, or else from a peer or containerd; None if that fails."""
@@ -67,7 +62,7 @@ class Documents:
     async def _complete(self, key: ContentKey) -> Entry | None:
         entry = self.cache.get(key)
         # An entry of another kind is not read, even if its bytes are a document, because it can be large.
-        if entry is None or entry.meta.kind != self._kind or not entry.verified or entry.meta.size > self._size_max:
+        if entry is None or entry.meta.kind != self.kind or not entry.verified or entry.meta.size > self.size_max:
             return None
         is_right = all([await self.cache.check(entry, index) for index in range(entry.meta.chunks)])
         return entry if is_right else None
@@ -83,10 +78,10 @@ class Documents:
             return None
         claimed = key if is_private else ContentKey.of_unverified(digest, source)
         try:
-            entry = self._create(self._meta(claimed, digest, stat.size, stat.media_type, source))
+            entry = self.cache.create_or_scratch(self._meta(claimed, digest, stat.size, stat.media_type, source))
             content = _local(entry)
-            with self._reader.reading(content, entry):
-                await self._reader.verifier.verify(content, entry)
+            with self.reader.reading(content, entry):
+                await self.reader.verifier.verify(content, entry)
                 if (cached := self.cache.get(key)) is not None and cached.whole:
                     return cached
                 # The disk has refused the document, so copy it from memory.
@@ -96,12 +91,6 @@ class Documents:
             return None
         is_right = Digest.of(data, digest.algorithm) == digest
         return self.save(digest, data, stat.media_type, source, is_private=is_private) if is_right else None
-
-    def _create(self, meta: Meta) -> Entry:
-        try:
-            return self.cache.create(meta)
-        except OSError:
-            return self.cache.scratch(meta)
 
     def save(self, digest: Digest, data: bytes, media_type: str, source: str, *, is_private: bool = False) -> Entry:
         """Store a document whose digest the caller has verified, and return its entry.
@@ -120,7 +109,7 @@ class Documents:
 
         Raises PeerdError or OSError.
         """
-        with self._reader.reading(_local(entry), entry) as reading:
+        with self.reader.reading(_local(entry), entry) as reading:
             if start < entry.meta.size:
                 async with aclosing(reading.slices(ByteRange(start, entry.meta.size))) as slices:
                     async for cached in slices:
@@ -130,14 +119,14 @@ class Documents:
 
     async def _known_to_others(self, keys: Sequence[ContentKey]) -> Stat | None:
         """Return the size and media type of a document that other nodes or containerd have; otherwise None."""
-        for metadata_source in self._metadata_sources:
+        for metadata_source in self.metadata_sources:
             stat = await metadata_source.find(keys)
-            if stat is not None and self._is_type(stat.media_type) and 0 < (stat.size or 0) <= self._size_max:
+            if stat is not None and self.is_type(stat.media_type) and 0 < (stat.size or 0) <= self.size_max:
                 return stat
         return None
 
     def _meta(self, key: ContentKey, digest: Digest, size: int, media_type: str, source: str) -> Meta:
-        return Meta(key, size, self.cache.chunk_size, digest, media_type=media_type, kind=self._kind, source=source)
+        return Meta(key, size, self.cache.chunk_size, digest, media_type=media_type, kind=self.kind, source=source)
 
 
 def bytes_of(entry: Entry, count_max: int = sys.maxsize) -> bytes:

@@ -71,23 +71,14 @@ def _is_for_one_credential(location: Hashable, found: Resolution) -> bool:
 
 @dataclass
 class _Latest:
-    """The result of the latest request for a name, among overlapping requests whose responses may arrive out of order.
-
-    `asked_at` is when that request began. `found` is None if upstream responded with a denial or a 404.
-    """
+    """When the latest request for a name began, among overlapping requests whose responses may arrive out of order."""
 
     asked_at: float = -math.inf
-    found: Resolution | None = None
 
-    def advance(self, asked_at: float, found: Resolution | None) -> bool:
-        """Record the result of a request that began at `asked_at`, and return True.
-
-        If a request that began later already has a result, record nothing and return False.
-        """
-        if asked_at < self.asked_at:
-            return False
-        self.asked_at, self.found = asked_at, found
-        return True
+    def advance(self, asked_at: float) -> bool:
+        """Record that a request has a response, and return whether no request that began later already has one."""
+        self.asked_at = max(self.asked_at, asked_at)
+        return self.asked_at == asked_at
 
 
 class Resolver:
@@ -156,14 +147,12 @@ class Resolver:
         own = self._latest.setdefault((name, credential), _Latest())
         stored = self._latest.setdefault(name, _Latest())
 
-        async def remember(answer: Resolution, asked_at: float) -> Resolution:
-            own.advance(asked_at, answer)
-            if (found := own.found) is None:
-                return answer
-            is_for_all = not (is_trial or _is_for_one_credential(location, found))
-            if is_for_all and stored.advance(own.asked_at, found) and _names_a_version(found):
-                await self.store(name, found)
-            await self._put(name, credential, CachedResolution(found, is_trial), reuse)
+        async def remember(found: Resolution, asked_at: float) -> Resolution:
+            if own.advance(asked_at):
+                is_for_all = not (is_trial or _is_for_one_credential(location, found))
+                if is_for_all and stored.advance(asked_at) and _names_a_version(found):
+                    await self.store(name, found)
+                await self._put(name, credential, CachedResolution(found, is_trial), reuse)
             return found
 
         async def from_upstream() -> Resolution:
@@ -312,10 +301,10 @@ class Resolver:
         await self._recent.put(name, credential, recent, self._fresh_seconds(recent.resolution, longest))
 
     async def _note_refusal(self, name: Name, credential: str | None, asked_at: float, *, is_deletion: bool) -> None:
-        self._latest[name, credential].advance(asked_at, None)
+        self._latest[name, credential].advance(asked_at)
         # Otherwise requests without `no-cache` could still reuse the cached resolution.
         await self._recent.drop(name, credential)
-        if is_deletion and self._latest[name].advance(asked_at, None):
+        if is_deletion and self._latest[name].advance(asked_at):
             await self._note_deletion(name)
 
     async def _note_deletion(self, name: Name) -> None:

@@ -8,6 +8,7 @@ root is `/v2/prefix/`. A path with `v2` in it is the API itself, as with `overri
 from collections.abc import Awaitable, Callable, Sequence
 from enum import IntEnum
 
+from app.upstream.firewalls import is_page
 from app.upstream.messages import UpstreamResponse
 from app.upstream.policy.url import UpstreamUrl
 
@@ -32,8 +33,7 @@ class ApiLikelihood(IntEnum):
             return cls.NEEDS_LOGIN
         if answer.status >= 500:
             return cls.BUSY
-        is_page = answer.headers.get("Content-Type", "").lower().startswith("text/html")
-        return cls.FOUND if answer.status in (200, 206, 416) and not is_page else cls.NONE
+        return cls.FOUND if answer.status in (200, 206, 416) and not is_page(answer) else cls.NONE
 
 
 Probe = Callable[[str], Awaitable[ApiLikelihood]]

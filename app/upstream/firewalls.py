@@ -30,7 +30,7 @@ async def is_blocked(client: ControlClient, first: UpstreamUrl, last: Hop, answe
         return False
     if last.url.origin != first.origin:
         return last.authorization is None and _leads_to_content(first, last.url)
-    if (root := first.api_root) is None or (last.authorization is not None and not _is_page(answer)):
+    if (root := first.api_root) is None or (last.authorization is not None and not is_page(answer)):
         return False
     return await _gets_unmarked(client, root, 403)
 
@@ -50,7 +50,7 @@ async def is_token_server_blocked(client: ControlClient, realm: UpstreamUrl, ans
     As a test, this function requests `realm` anonymously, without naming a repository.
     A firewall blocks that request too.
     """
-    return is_unmarked(answer, 403) and _is_page(answer) and await _gets_unmarked(client, realm, 403)
+    return is_unmarked(answer, 403) and is_page(answer) and await _gets_unmarked(client, realm, 403)
 
 
 def _leads_to_content(first: UpstreamUrl, target: UpstreamUrl) -> bool:
@@ -70,7 +70,8 @@ def is_unmarked(answer: UpstreamResponse, status: int) -> bool:
     return answer.status == status and not is_document and not any(answer.headers.get(one) for one in _REGISTRY_HEADERS)
 
 
-def _is_page(answer: UpstreamResponse) -> bool:
+def is_page(answer: UpstreamResponse) -> bool:
+    """Return whether a response is an HTML page."""
     return is_html(answer.headers.get("Content-Type"))
 
 

@@ -510,9 +510,8 @@ class Registries:
             credential = None if PullToken.of(credential) else credential
             login = replace(login, stops_at_challenge=False)
         provided = self._providers.cached(_image_names(location, url)) if as_node else Provided()
-        return LoginScope(
-            location.registry, url, repository, credential, as_node, provided.credentials, login
-        ), provided
+        scope = LoginScope(location.registry, url, repository, credential, as_node, provided.credentials, login)
+        return scope, provided
 
     async def _ask_as(self, scope: LoginScope, send: Send, budget: RetryBudget) -> tuple[Hop, UpstreamResponse]:
         """Send a request with the credentials of `scope`, log in if necessary, and follow redirects.
@@ -530,9 +529,7 @@ class Registries:
             # A token server has denied the login, which applies to the whole repository. So report 401, although
             # ghcr.io responds with 403 for private repositories.
             kind = LoginDenied if type(error) is UpstreamDenied else type(error)
-            raise kind(
-                str(error), status=401, challenge=_challenge(scope, log_in), redirected_to=log_in.redirected_to
-            ) from error
+            raise _denial(kind, str(error), 401, scope, log_in) from error
         if response.status == 404 and scope.as_node:
             # The 404 may hide that the token was issued without access, which the node may have gained since.
             self._tokens.forget(scope)
@@ -545,10 +542,7 @@ class Registries:
         text = failure_text(response, f"{scope.url.origin}/{scope.repository}")
         wants_token = token_server(response.headers.get("WWW-Authenticate")) is not None
         is_login = response.status == 401 and Credential.from_basic(hop.authorization) and not wants_token
-        kind = LoginDenied if is_login else UpstreamDenied
-        raise kind(
-            text, status=response.status, challenge=_challenge(scope, log_in), redirected_to=log_in.redirected_to
-        )
+        raise _denial(LoginDenied if is_login else UpstreamDenied, text, response.status, scope, log_in)
 
     async def _needs_headers(self, scope: LoginScope) -> bool:
         """Return whether the registry's `hosts.toml` has headers for any host, or could not be read in time.
@@ -661,13 +655,14 @@ def _takes_pull_secrets(registry: str | None, url: UpstreamUrl) -> bool:
     return url.referrer == url.origin or (registry is not None and is_host_of(registry, url.origin.host))
 
 
-def _challenge(scope: LoginScope, log_in: LogIns) -> str | None:
-    """Return the registry's `WWW-Authenticate` header to pass on to a denied client, or None if it sent none.
+def _denial(kind: type[UpstreamDenied], text: str, status: int, scope: LoginScope, log_in: LogIns) -> UpstreamDenied:
+    """Return the error for a denied request, with the registry's challenge for the client.
 
-    Also returns None if containerd's pull secret must not be used at this host, because the header would invite
+    The challenge is left out if containerd's pull secret must not be used at this host, because it would invite
     containerd to send the secret.
     """
-    return log_in.challenge if _takes_pull_secrets(scope.registry, scope.url) else None
+    challenge = log_in.challenge if _takes_pull_secrets(scope.registry, scope.url) else None
+    return kind(text, status=status, challenge=challenge, redirected_to=log_in.redirected_to)
 
 
 def _document(answer: UpstreamResponse, location: ManifestInRegistry | ListInRegistry) -> bytes:

@@ -133,9 +133,8 @@ class DryRun(Fallbacks):
         facts = Facts((*self.facts.local.report(question).facts, *known.facts))
         if request.scope in self.kept.scopes():  # A new version is checked before it is kept.
             facts.add(Contains(known.content, SOME_CREDENTIAL, UNDATED))
-        return replace(
-            known, facts=facts, of_parent=Facts() if request.parent is None else self.facts.of(request.repository)
-        )
+        of_parent = Facts() if request.parent is None else self.facts.of(request.repository)
+        return replace(known, facts=facts, of_parent=of_parent)
 
     def _decide_alone(
         self, request: AccessRequest[Any], key: ContentKey, client: Principals | None, known: Knowledge

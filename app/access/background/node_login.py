@@ -160,10 +160,9 @@ class NodeLogin:
     async def _ask(self, image: ManifestInRegistry, own: AccessRequest[None]) -> None:
         """Ask the registry for an image with the node credential, and only record the result."""
         request, lookup = self._requests.manifest(image)
+        request = replace(request, client=own.client, identities=[own.client], begins_pull=True)
         with suppress(PeerdError, NoUsableResponse):
-            await self._authorizer.ask(
-                replace(request, client=own.client, identities=[own.client], begins_pull=True), lookup
-            )
+            await self._authorizer.ask(request, lookup)
 
     async def _as_node(self, image: ManifestInRegistry) -> AccessRequest[None] | None:
         """Return an access request with the node credential, or None if there is none for this registry."""

@@ -142,9 +142,8 @@ class SkippedParts:
                 part = parts.pop(0)
                 try:
                     async with asyncio.timeout(BACKGROUND_SECONDS):
-                        await self._authorizer.confirm(
-                            *self._requests.part(replace(part, authorization=served.authorization))
-                        )
+                        request, lookup = self._requests.part(replace(part, authorization=served.authorization))
+                        await self._authorizer.confirm(request, lookup)
                         await self._share_if_public(part)
                 except (PeerdError, TimeoutError) as error:
                     has_expired = isinstance(error, UpstreamDenied) and error.status == 401

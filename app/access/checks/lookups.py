@@ -82,13 +82,11 @@ class AtRegistry[At: Requested, T](UpstreamLookup[T]):
 
     async def sample(self) -> tuple[ContentKey, ManifestLookup] | None:
         """See `UpstreamLookup`."""
-        if isinstance(at := self.location, FileAtUrl) or not (
-            digest := await self._context.manifests.sample(scope_of(at))
-        ):
+        at = self.location
+        if isinstance(at, FileAtUrl) or (digest := await self._context.manifests.sample(scope_of(at))) is None:
             return None
-        lookup = ManifestLookup(
-            self._context, ManifestInRegistry(at.registry, at.repository, digest, requester=at.requester), digest
-        )
+        manifest = ManifestInRegistry(at.registry, at.repository, digest, requester=at.requester)
+        lookup = ManifestLookup(self._context, manifest, digest)
         return lookup.key, lookup
 
     def use(self, identity: Identity) -> None:
@@ -201,9 +199,8 @@ class BlobLookup(ByDigest[Location, Stat, Found]):
         if not origin.is_vouched and (origin.has_copy or not self._is_listed):
             return _unproven(await find(apart=host))
         found = await find()
-        facts.local.note_use(
-            self._question, is_here=found.entry is not None and found.entry.whole, is_vouched=origin.is_vouched
-        )
+        is_here = found.entry is not None and found.entry.whole
+        facts.local.note_use(self._question, is_here=is_here, is_vouched=origin.is_vouched)
         is_proven = origin.is_vouched or (found.entry is not None and found.entry.verified)
         return found if is_proven else _unproven(found)
 
@@ -280,11 +277,9 @@ class FileLookup(UpstreamLookup[ResolvedFile]):
         the result is True only if a request without them gets HTML too.
         """
         if await self._is_page(asked, variant):
+            plain = replace(asked.plain, passthrough=None)
             with suppress(PeerdError):
-                plain = await self._blob_finder.resolve(
-                    replace(asked.plain, passthrough=None), reuse=reuse, is_trial=True
-                )
-                return is_html(plain.media_type)
+                return is_html((await self._blob_finder.resolve(plain, reuse=reuse, is_trial=True)).media_type)
         return False
 
     def _reuse(self, asked: FileAtUrl) -> Reuse:

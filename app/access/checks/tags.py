@@ -5,7 +5,7 @@ nothing: its manifest must still pass the authorizer.
 """
 
 import time
-from collections.abc import Collection, Mapping
+from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from enum import Enum, auto
@@ -233,15 +233,8 @@ class Tags:
         listing = self._authorizer.facts.local.images_with(found.digest)
         images = (image for scope, image in listing if scope == scope_of(tag) and found.digest in image.blobs)
         parts = {ContentKey.of_digest(part) for image in images for part in image.blobs}
-        return bool(parts) and await self._may_read(tag, found, parts)
-
-    async def _may_read(self, tag: ManifestInRegistry, found: Resolution, parts: Collection[ContentKey] = ()) -> bool:
-        """Return whether the client may read a version of a tag in an outage, and was refused none of its `parts`."""
-        if found.digest is None:
-            return False
         request, manifest = self._requests.manifest(by_digest(tag, found.digest))
-        version: ContentVersion[Any] = ContentVersion(manifest.key, None)
-        for identity in filter(None, (*request.identities, await manifest.node_identity())):
-            if await self._authorizer.fallbacks.may_read(request, identity, version, parts):
+        for identity in filter(None, (*request.identities, await manifest.node_identity())) if parts else ():
+            if await self._authorizer.fallbacks.may_read(request, identity, ContentVersion(manifest.key, None), parts):
                 return True
         return False

@@ -112,10 +112,8 @@ class ClusterFacts:
     async def consult(self, request: AccessRequest[Any], key: ContentKey) -> Knowledge:
         """Gather what this node, its peers and the keepers know about the content `key`, for any identity."""
         own, *of_parent = await asyncio.gather(*(self.report(scope, key, request) for scope in request.scopes))
-        facts_of_parent = Facts(fact for report in of_parent for fact in report.facts)
-        return Knowledge(
-            content=content_id(key), facts=Facts(own.facts), of_parent=facts_of_parent, is_kept=own.is_kept
-        )
+        parent = Facts(fact for report in of_parent for fact in report.facts)
+        return Knowledge(content=content_id(key), facts=Facts(own.facts), of_parent=parent, is_kept=own.is_kept)
 
     async def report(self, scope: Name, key: ContentKey, request: AccessRequest[Any]) -> Report:
         """Return the reports of this node, of peers that have the content `key`, and of the scope's keepers."""
@@ -142,9 +140,8 @@ class ClusterFacts:
         if self.of(login).denies(principal) or self.peers.knowing(login, rejected(principal)):
             question = Question(login, key, request.location.host, is_for_outage=True)
             for subject in (rejected(principal), principal):
-                self._store.add(
-                    login, Facts((await self.peers.reports_on(question, subject)).facts).verdicts(principal)
-                )
+                report = await self.peers.reports_on(question, subject)
+                self._store.add(login, Facts(report.facts).verdicts(principal))
         known = self.of(login)
         return known.date(principal, DENYING) if known.denies(principal) else None
 
@@ -249,10 +246,8 @@ class ClusterFacts:
     def _record_accepted(self, client: Principals, date: int) -> None:
         if client.login is not None:
             login, principal = client.login
-            accepted = [Verdict(principal, Outcome.ALLOWED, date, LOGIN_USER)]
-            self._store.add(
-                login, accepted if self.of(login).denies(principal) else _without_renewals(self.of(login), accepted)
-            )
+            known, accepted = self.of(login), [Verdict(principal, Outcome.ALLOWED, date, LOGIN_USER)]
+            self._store.add(login, accepted if known.denies(principal) else _without_renewals(known, accepted))
 
     async def record_rejected(self, request: AccessRequest[Any], login: Name, principal: str) -> None:
         """Record that a registry has rejected a password itself, which it had accepted before.
@@ -282,9 +277,8 @@ class ClusterFacts:
             denied.append((request.repository, (client.parent,)))
         for name, principals in denied:
             is_new = not self.of(name).denies(principals[0])
-            self._store.add(
-                name, [Verdict(one, outcome, date, client.user, content, wants_password) for one in principals]
-            )
+            verdicts = [Verdict(one, outcome, date, client.user, content, wants_password) for one in principals]
+            self._store.add(name, verdicts)
             if is_denial:
                 await self.replication.tell_denial(name, principals[0], is_new=is_new)
 

@@ -83,8 +83,7 @@ class LocalFacts:
         scope, key = question.scope, question.key
         content = content_id(key)
         digest = Digest.parse(common_name(key.text)) if key.names_digest else None
-        listing = () if digest is None else self.images_with(digest)
-        images = [image for name, image in listing if name == scope]
+        images = [] if digest is None else [image for name, image in self.images_with(digest) if name == scope]
         if question.is_for_outage:
             self._place_unscoped(question, images)
         known = self.store.of(scope)
@@ -100,15 +99,15 @@ class LocalFacts:
         if digest is None:
             return Report(tuple(facts), is_kept)
         facts += self._implied(question)
-        held = [image for _, image in listing if digest in image.blobs]
-        is_here = bool(held) or self._cache.get(ContentKey.of_digest(digest)) is not None
+        in_containerd = any(digest in image.blobs for _, image in self.images_with(digest))
+        is_here = in_containerd or self._cache.get(ContentKey.of_digest(digest)) is not None
         is_own = is_kept or known.shown(content, SENDER) is not None
         is_own = is_own or any(self._is_import(scope, image) and digest in image.blobs for image in images)
         return Report(
             tuple(facts),
             is_kept,
             has_copy=is_here or self._cache.get(ContentKey.apart(digest, question.host)) is not None,
-            is_vouched=is_here and (is_own or self._is_vouched(digest, held, question.host, public_ms)),
+            is_vouched=is_here and (is_own or self.vouches(digest, question.host, public_ms)),
         )
 
     def store_download_proof(self, question: Question) -> bool:
@@ -136,19 +135,13 @@ class LocalFacts:
             is_public = self.store.of(scope).shown(content_id(ContentKey.of_digest(image.root)), PUBLIC) is not None
             yield Contains(content, PUBLIC if is_public else SOME_CREDENTIAL, UNDATED)
 
-    def vouches(self, digest: Digest, host: str) -> bool:
-        """Return whether this node has a copy of a digest that may be served for `host`, in any repository."""
-        held = [image for _, image in self.images_with(digest) if digest in image.blobs]
-        is_here = bool(held) or self._cache.get(ContentKey.of_digest(digest)) is not None
-        return is_here and self._is_vouched(digest, held, host)
-
     def _is_import(self, scope: Name, image: SharedImage) -> bool:
         """Return whether an image was imported, on this node or on the node from which this one has pulled it."""
         root = content_id(ContentKey.of_digest(image.root))
         return image.is_imported or self.store.of(scope).shown(root, IMPORTER) is not None
 
-    def _is_vouched(self, digest: Digest, held: Sequence[SharedImage], host: str, public_ms: int = PUBLIC_MS) -> bool:
-        """Return whether this node's copy of a digest came from `host`, or from the host of a public scope with it."""
+    def vouches(self, digest: Digest, host: str, public_ms: int = PUBLIC_MS) -> bool:
+        """Return whether this node has a copy of a digest from `host`, or from the host of a public scope with it."""
         key = ContentKey.of_digest(digest)
         content, asked = content_id(key), self.host_id(host)
         entry = self._cache.get(key)
@@ -164,18 +157,17 @@ class LocalFacts:
             if isinstance(fact, Contains)
         ]
         downloads = {fact.host: fact.date for _, fact in claims if fact.shown_to == DOWNLOADER}
-        sources |= self._sources_in_containerd(digest, held, downloads)
+        sources |= self._sources_in_containerd(digest, downloads)
         since = now_ms() - public_ms
         public = {fact.host for known, fact in claims if fact.shown_to == PUBLIC and known.is_public_since(since)}
         return asked in sources or not public.isdisjoint(sources)
 
-    def _sources_in_containerd(
-        self, digest: Digest, held: Sequence[SharedImage], downloads: Mapping[str, int]
-    ) -> set[str]:
+    def _sources_in_containerd(self, digest: Digest, downloads: Mapping[str, int]) -> set[str]:
         """Return the hosts from which containerd has a blob. `downloads` has the dates of its `DOWNLOADER` facts.
 
         A pull labels a blob that containerd already has, so labels count only if this node knows no better.
         """
+        held = [image for _, image in self.images_with(digest) if digest in image.blobs]
         if downloads:
             pulled = {self.host_id(image.location.registry) for image in held} & downloads.keys()
             return {max(pulled, key=downloads.__getitem__)} if pulled else set()

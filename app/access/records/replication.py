@@ -119,9 +119,8 @@ class Replication:
 
     def _take(self, scope: Name, theirs: Sequence[Fact], *, as_keeper: bool) -> None:
         known = self._store.of(scope)
-        self._store.add(
-            scope, [one for one in theirs if as_keeper or known.verdicts(one.principal or "") or is_about_login(one)]
-        )
+        wanted = [one for one in theirs if as_keeper or known.verdicts(one.principal or "") or is_about_login(one)]
+        self._store.add(scope, wanted)
 
     # Denials
 

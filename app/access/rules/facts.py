@@ -203,9 +203,8 @@ class Facts:
 
     def shown(self, content: str, to: str, *, to_pod: bool = False) -> Contains | None:
         """Return the fact that upstream has shown some content to a principal, or None."""
-        return next(
-            (one for one in self.about(content) if isinstance(one, Contains) and one.slot == (to, to_pod)), None
-        )
+        proofs = (one for one in self.about(content) if isinstance(one, Contains))
+        return next((one for one in proofs if one.slot == (to, to_pod)), None)
 
     def date(self, principal: str, outcomes: Iterable[Outcome]) -> int:
         """Return the date of the newest verdict on a principal with one of these outcomes, or -1."""

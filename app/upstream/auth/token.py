@@ -392,10 +392,8 @@ class Tokens:
     ) -> UpstreamResponse:
         query = urlencode({name: value for name, value in wanted.items() if value}, quote_via=quote)
         url = replace(realm, target=f"{realm.target}{'&' if '?' in realm.target else '?'}{query}")
-        get = partial(send, "GET", headers={})
-        _, response = await ask(
-            Hop(url, credential.basic if credential else None), get, guard=self._guard, budget=budget
-        )
+        hop = Hop(url, credential.basic if credential else None)
+        _, response = await ask(hop, partial(send, "GET", headers={}), guard=self._guard, budget=budget)
         return response
 
     def _realm(self, scope: LoginScope, challenge: Challenge, credential: Credential | None) -> UpstreamUrl:

@@ -171,7 +171,7 @@ FAULTS = {
     "manifest-needs-the-disk": _fault(
         4,
         {"list org/model:main", "full", "fill c"},
-        ("resolver/documents.py", "return self.cache.scratch(meta)", "raise"),
+        ("resolver/documents.py", "self.cache.create_or_scratch(", "self.cache.create("),
     ),
     "closed-model-is-ready": _fault(
         4,
