@@ -9,7 +9,7 @@ from app.access.build import AccessControl
 from app.concurrency.tasks import Tasks
 from app.keep.goal import Goal
 from app.keep.keep_list.kept_list import KeptList
-from app.keep.keep_list.watch import ReadLabels, follow_file, follow_labels
+from app.keep.keep_list.watch import ReadLabels, follow_credentials, follow_file, follow_labels
 from app.keep.keeper_versions import KeeperVersions
 from app.keep.kept_copies import KeptCopies
 from app.keep.kinds import KeepContext, KeptContent, content_of
@@ -101,6 +101,9 @@ class Keeping:
                 labels = partial(follow_labels, kept, read_labels, dict(settings.node_label))
                 tasks.keep_running(labels, name="labels of the node")
             tasks.keep_running(partial(follow_file, kept, settings.keep_file), name="list of kept content")
+            if settings.registry_auth is not None or self._upstream.providers:
+                logins = partial(follow_credentials, kept, access_control.login.has_credential, interval)
+                tasks.keep_running(logins, name="credentials for kept images")
             tasks.keep_running(kept.kept_copies.hash_regularly, name="hashing kept content")
             retention = Retention(self._versions, syncer.is_at_upstream, interval_seconds=interval, rng=rng)
             tasks.keep_running(retention.run, name="releases of kept content")

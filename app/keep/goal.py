@@ -6,7 +6,7 @@ from functools import cached_property
 from app.access.background.readiness import ClientGroup, Servable, Unservable
 from app.content.reference import ALL_FILES, FileSelection, ImageReference, Reference
 from app.keep.formats import id_of_goal, subject_of
-from app.keep.rules import Followed, Resolved, UpstreamState
+from app.keep.rules import Resolved, UpstreamState
 from app.peer_rpc.documents import GoalState
 from app.puller import PullJob
 
@@ -69,15 +69,6 @@ class GoalProgress:
     checks: int = 0
     failures: int = 0
     due_at: float = 0.0
-
-    @property
-    def needs_other_credential(self) -> bool:
-        """Whether upstream refuses this node, so that its copy should not keep another node from being chosen.
-
-        A node that only follows pods is refused too, but its copy counts for as long as some client may read it.
-        """
-        is_closed = isinstance(self.upstream_state, Followed) and isinstance(self.access, Unservable)
-        return is_closed or self.refusal is not None
 
     @property
     def ready_for(self) -> ClientGroup | None:

@@ -6,7 +6,7 @@ import random
 from collections.abc import Awaitable, Callable, Iterable
 from dataclasses import replace
 
-from app.access.background.readiness import Servable
+from app.access.background.readiness import Servable, Unservable
 from app.access.records.store import FactStore
 from app.concurrency.backoff import backoff_seconds
 from app.concurrency.tasks import Tasks
@@ -246,10 +246,16 @@ class Reconciler:
         goal = progress.goal
         if progress.failures:
             yield AdvertisementKind.FAILS.about(goal.id)
-        if progress.needs_other_credential and self._kept_copies.get(goal.id):
+        if self._kept_copies.get(goal.id) and (progress.refusal or self._follows_in_vain(progress)):
             yield AdvertisementKind.REFUSED.about(goal.id)
         if (kept_copy := self._kept_copies.get(goal.id)) and (kept_copy.is_deleted or not progress.is_resolved):
             yield AdvertisementKind.IRREPLACEABLE.about(goal.id)
+
+    def _follows_in_vain(self, progress: GoalProgress) -> bool:
+        """Return whether this node only follows pods, although its copy is closed, or another node could do better."""
+        if not isinstance(progress.upstream_state, Followed):
+            return False
+        return isinstance(progress.access, Unservable) or self._kept.has_candidate_with_credential(progress.goal)
 
 
 def _remark(progress: GoalProgress) -> str | None:

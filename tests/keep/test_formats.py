@@ -57,6 +57,7 @@ def test_statements() -> None:
         "HOLDS": "holds the goal",
         "FAILS": "fails at the goal",
         "REFUSED": "is refused the goal",
+        "CREDENTIAL": "has a credential for the goal",
         "IRREPLACEABLE": "cannot get from upstream the goal",
         "DELETED": "keeps the deleted digest",
         "ACCESS": "holds the access to",

@@ -284,6 +284,12 @@ class KeptList:
         """Return whether some keeper has found that upstream does not provide a goal at the moment."""
         return bool(self.advertisements.nodes(AdvertisementKind.IRREPLACEABLE.about(goal.id)))
 
+    def has_candidate_with_credential(self, goal: Goal) -> bool:
+        """Return whether a node that matches one of a goal's entries has a credential for it, and is not failing."""
+        nodes = self.advertisements.nodes
+        able = nodes(AdvertisementKind.CREDENTIAL.about(goal.id)) - nodes(AdvertisementKind.FAILS.about(goal.id))
+        return any(able & nodes(AdvertisementKind.CANDIDATE.about(entry.id)) for entry in self.entries_of(goal.id))
+
     def is_first_keeper(self, goal: Goal) -> bool:
         """Return whether this node comes first in `ranked` among the nodes with the same copy of a goal."""
         kept_copy = self.kept_copies.get(goal.id)

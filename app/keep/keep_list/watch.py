@@ -1,11 +1,16 @@
-"""Watches the two inputs of a `KeptList` for changes: the list file, and this node's Kubernetes labels."""
+"""Watches the inputs of a `KeptList` for changes: the list file, and this node's Kubernetes labels and credentials."""
 
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Mapping
+from contextlib import suppress
 from pathlib import Path
 
 from app.concurrency.timeouts import sleep_until_set
+from app.content.location import ManifestInRegistry
+from app.content.reference import ImageReference
+from app.errors import PeerdError
+from app.keep.formats import AdvertisementKind
 from app.keep.goal import Goal
 from app.keep.keep_list.entries import parse_list
 from app.keep.keep_list.kept_list import KeptList
@@ -15,6 +20,9 @@ log = logging.getLogger(__name__)
 
 ReadLabels = Callable[[], Awaitable[Mapping[str, str]]]
 """A function that asks the API server for the labels of this node. It raises OSError if that fails."""
+
+HasCredential = Callable[[ManifestInRegistry], Awaitable[bool]]
+"""A function that returns whether this node has a credential for an image."""
 
 POLL_SECONDS = 1.0
 
@@ -93,6 +101,19 @@ async def follow_labels(kept: KeptList, read: ReadLabels, given: Mapping[str, st
         except OSError as error:
             _fault(kept, "labels", f"the labels of this node cannot be read for the selectors of the list: {error}")
             pauses = pauses or [LABEL_RETRY_SECONDS]
+
+
+async def follow_credentials(kept: KeptList, has_credential: HasCredential, interval_seconds: float) -> None:
+    """Periodically advertise the listed images for which this node has a credential, until cancelled."""
+    while True:
+        await kept.has_entries.wait()
+        texts = []
+        for goal in kept.listed():
+            with suppress(PeerdError):
+                if isinstance(goal.reference, ImageReference) and await has_credential(goal.reference.location):
+                    texts.append(AdvertisementKind.CREDENTIAL.about(goal.id))
+        kept.advertisements.publish("credentials", texts)
+        await asyncio.sleep(interval_seconds)
 
 
 def _fault(kept: KeptList, subject: str, message: str) -> None:

@@ -294,6 +294,14 @@ EXAMPLES = {
         with_credential="ab",
         has_provider=True,
     ),
+    "only-another-node-has-a-credential": _history(
+        _step("read", "d", "alice", CLOSED, then=0.5),
+        _listed(CLOSED),
+        _step("push", CLOSED, then=0.5),
+        pools="yxxy",
+        with_credential="a",
+        seed=201524806,
+    ),
     "image-is-listed-during-a-page": _history(
         _step("pull", "c", "bob", CLOSED_INDEX, then=2),
         _step("outage", PAGE, then=2),
