@@ -164,8 +164,6 @@ class TestUpgradeCheck:
 
 
 class TestOffSwitch:
-    SELECTOR = """--patch={"spec": {"template": {"spec": {"nodeSelector": {"peerd": %s}}}}}"""
-
     @staticmethod
     def follow(release: HelmRelease, text: str) -> None:
         """Run the manual's command that contains `text`."""
@@ -229,13 +227,13 @@ class TestOffSwitch:
 
     @WITH_EACH_HELM
     def test_patched_node_selector_outlasts_upgrades(self, release: HelmRelease) -> None:
-        patch = "patch", "daemonset", "peerd", "--field-manager=helm"
+        patch = """--patch={"spec": {"template": {"spec": {"nodeSelector": {"peerd": "off"}}}}}"""
         release.install().check_returncode()
-        release.kubectl(*patch, self.SELECTOR % '"off"').check_returncode()
+        release.kubectl("patch", "daemonset", "peerd", "--field-manager=helm", patch).check_returncode()
         for level in ("debug", "error"):
             self.upgrade(release, f"--set=peerd.logLevel={level}")
             assert self.state(release) == (0, level)
-        release.kubectl(*patch, self.SELECTOR % "null").check_returncode()
+        self.follow(release, '"peerd": null')
         self.upgrade(release, "--set=peerd.logLevel=info")
         assert self.state(release) == (1, "info")
 
