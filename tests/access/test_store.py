@@ -6,6 +6,7 @@ import os
 import time
 from collections.abc import AsyncIterator, Callable, Collection, Iterable, Iterator
 from contextlib import asynccontextmanager, contextmanager
+from dataclasses import replace
 from pathlib import Path
 from unittest.mock import patch
 
@@ -16,6 +17,7 @@ from app.access.records.peers import Question
 from app.access.records.store import RETRY_SECONDS, FactStore, keys_of, now_ms
 from app.access.repositories import Repositories
 from app.access.rules.facts import (
+    LOGIN_USER,
     PASSWORDS_MAX,
     PUBLIC,
     SOME_CREDENTIAL,
@@ -316,6 +318,15 @@ async def test_grants_displace_no_revocation(start: Start) -> None:
         store.add(SCOPE, [GRANT, DENIAL])
         for scope in made_up(5 * LIMIT):
             store.add(scope, [Verdict(BOB, Outcome.MEMBER, 10)])
+    assert start().of(SCOPE).denies(ALICE)
+
+
+async def test_other_revocations_displace_no_rejected_password(start: Start) -> None:
+    """The password's access to a kept repository is in use, and would count again."""
+    async with tidying(store := start()):
+        store.add(SCOPE, [replace(one, user=LOGIN_USER) for one in (GRANT, DENIAL)])
+        for scope in made_up(5 * LIMIT):
+            store.add(scope, [Verdict(BOB, Outcome.MEMBER, 10), Verdict(BOB, Outcome.DENIED, 11)])
     assert start().of(SCOPE).denies(ALICE)
 
 

@@ -45,6 +45,7 @@ CONSTANTS = {
     ),
     "Passwords of one user name among them": "app.access.rules.facts:PASSWORDS_MAX",
     "Credentials of one repository or URL that upstream has only denied": "app.access.rules.facts:PRINCIPALS_MAX",
+    "Passwords that a login has rejected, which no other facts displace": "app.access.records.store:REJECTIONS_MAX",
     "Facts in one exchange with a keeper": "app.access.records.replication:FACTS_AT_ONCE",
     "Facts about content that the node does not have, in each group": "app.access.records.store:FACTS_MAX",
     "Size of a manifest": "app.content.manifest_document:DOCUMENT_SIZE_MAX",

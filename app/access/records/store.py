@@ -33,6 +33,9 @@ digests displace neither a grant nor a revocation, and files displace no images.
 
 _FACTS_PER_BLOCK = 4
 
+REJECTIONS_MAX = 1000
+"""How many of the newest rejected passwords count as in use, because each may void access in any repository."""
+
 UNLISTED_FACTOR = 4
 """The limit is this many times higher while the node does not know which facts are in use."""
 
@@ -174,6 +177,8 @@ class FactStore:
         """Delete the facts that are not in use and beyond the limit of their group, the least recent scopes first."""
         in_use = self._in_use()
         scopes, contents = in_use or ((), ())
+        logins = [scope for scope, name in self._denials if any(map(is_about_login, self.of(scope).verdicts(name)))]
+        scopes = {*scopes, *logins[-REJECTIONS_MAX:]}
         limit = self._limit * (UNLISTED_FACTOR if in_use is None else 1)
         unused: defaultdict[tuple[Name, bool], list[Fact]] = defaultdict(list)
         for scope, known in self._scopes.items():

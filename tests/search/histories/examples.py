@@ -302,6 +302,16 @@ EXAMPLES = {
         with_credential="a",
         seed=201524806,
     ),
+    "password-is-rejected-in-another-repository": _history(
+        _listed(CLOSED_INDEX, "x"),
+        _step("read_in_pod", "a", "alice", CLOSED_INDEX, then=0.5),
+        _step("outage", LOGINS_FAIL, then=5),
+        _step("read", "a", "alice", OPEN, then=0.5),
+        pools="yxx",
+        with_credential="ab",
+        has_provider=True,
+        seed=154826429,
+    ),
     "image-is-listed-during-a-page": _history(
         _step("pull", "c", "bob", CLOSED_INDEX, then=2),
         _step("outage", PAGE, then=2),

@@ -192,6 +192,12 @@ class Upstream:
     def answers_to(self, user: str | None, repository: str, *, since: int = 0) -> list[Answered]:
         return [one for one in self._answers_to.get((user, repository), ()) if one.number >= since]
 
+    def verdicts_on(self, user: str | None, repository: str, *, since: int = 0) -> list[Answered]:
+        """With the rejections of the user's password at a login for no repository, which count for all of them."""
+        is_in_registry = repository not in map(repository_of, (FILE, MODEL))
+        rejections = self.answers_to(user, "", since=since) if is_in_registry else []
+        return sorted([*self.answers_to(user, repository, since=since), *rejections], key=lambda one: one.number)
+
     def token_for(self, user: str) -> str | None:
         """The user of a token for one pull, if the login works."""
         if self.outage is not None or user in self.expired:
@@ -241,9 +247,9 @@ class Upstream:
             return Reply(401, challenge)
         if path == "/token" and is_logged_in:
             return Reply(200, {}, json.dumps({"token": _password(authorization) or _NO_USER}).encode())
-        if path == "/v2/":
-            return Reply(200) if is_logged_in and user is not None else Reply(401, challenge)
-        if path == "/token":
+        if path == "/v2/" and is_logged_in:
+            return Reply(401, challenge) if user is None else Reply(200)
+        if path in ("/v2/", "/token"):
             scope = parse_qs(urlsplit(url).query).get("scope", ["::"])[0]
             repository, reference, reply = scope.split(":")[1], "", Reply(401)
         elif url.startswith(FILES_URL):

@@ -259,7 +259,7 @@ class Images:
         self, machine: Machine | None, user: str | None, repository: str, *, until: tuple[int, ...] = (200,)
     ) -> bool:
         """Whether a node, or any, has got a 401 for a user, and none of these statuses since."""
-        own = (one for one in self._upstream.answers_to(user, repository) if not machine or one.node == machine.name)
+        own = (one for one in self._upstream.verdicts_on(user, repository) if not machine or one.node == machine.name)
         # Only answers to requests for consent count, which are for a digest.
         counted = (one for one in own if one.status != 200 or (one.is_by_digest and not one.is_download))
         return [one.status for one in counted if one.status in (401, *until)][-1:] == [401]

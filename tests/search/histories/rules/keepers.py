@@ -114,7 +114,7 @@ class Keepers:
 
     def _holds(self, said: _Said, machine: Machine, version: Version) -> bool:
         """Whether upstream has not said the opposite since, and a node can ask a keeper that knows it."""
-        later = self._upstream.answers_to(said.user, said.repository, since=said.answers)
+        later = self._upstream.verdicts_on(said.user, said.repository, since=said.answers)
         if any(one.is_allowed != said.is_grant for one in later):
             return False
         can_ask = self._world.is_settled and self._world.kept.agreed(version.tag)

@@ -354,7 +354,7 @@ class Ready:
         return was_denied and not any(one.is_allowed for one in answers if one.at > at)
 
     def _limit_of_any(self, machine: Machine, users: list[str], version: Version) -> Limit | None:
-        answers = [one for user in users for one in self._upstream.answers_to(user, version.repository)]
+        answers = [one for user in users for one in self._upstream.verdicts_on(user, version.repository)]
         return first_of(
             {
                 Limit.REFUSED: any(not one.is_allowed for one in answers),
