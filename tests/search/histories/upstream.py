@@ -5,7 +5,6 @@ import hashlib
 import json
 import math
 import time
-from collections import Counter
 from collections.abc import Callable, Collection
 from dataclasses import dataclass, field
 from urllib.parse import parse_qs, urlsplit
@@ -133,7 +132,7 @@ class Upstream:
         outage_ends: when each has ended.
         unjudged_pages: the nodes and users that have got a page about which no keeper could ask, and nothing since:
             the robot paused after a 429, or the page was the hub's and `is_model_held` was false.
-        limited: for each node, how many of its requests have got a 429.
+        limited: the node, and the tag or digest, of each request that has got a 429.
         lost: the parts that a cleanup has deleted.
         password: the number of the robot's newest one. The one before is valid too.
         fails: an outage begins DURING the next download of a blob or file, or with the first other request AFTER it.
@@ -163,7 +162,7 @@ class Upstream:
         self.outage_ends: list[float] = []
         self.unjudged_pages: set[tuple[str, str | None]] = set()
         self._robot_paused_until = -math.inf
-        self.limited = Counter[str | None]()
+        self.limited: list[tuple[str | None, str]] = []
         self.fails: str | None = None
         self.answers: list[Answered] = []
         self._answers_to: dict[tuple[str | None, str], list[Answered]] = {}
@@ -296,7 +295,7 @@ class Upstream:
         if self.outage == FIREWALL:
             return Reply(403, {"Content-Type": "text/html"}, b"<html>Blocked</html>")
         if self.outage == "429":
-            self.limited[node] += 1
+            self.limited.append((node, url.rpartition("/")[2]))
             return Reply(429, {"Retry-After": "30"} if self.asks_for_pauses else {})
         return Reply(502)
 

@@ -48,6 +48,10 @@ class Limit(Enum):
     NEWER_NOT_FOR_PODS = RULES, "a remark of that keeper applies to pods on all nodes"
     NEXT_CHECK = RULES, "Keepers check upstream every minute"
 
+    # A rate limit has got more requests
+
+    MISSING_LAYER = OUTAGES, "It still tries to download a layer that no node has"
+
     # A copy is gone
 
     REMOVED = SECURITY, "The node deletes that copy only if you remove the entry"

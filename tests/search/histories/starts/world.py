@@ -71,12 +71,12 @@ class WorldOfStarts(World):
         pull = Pull(self, self.machines[name], self.user(person), CATALOG[tag])
         self._tried[person, tag] = None
         rows, began = self.starts.rows_for(pull), time.monotonic()
-        limited = self.upstream.limited[name]
+        limited = len(self.upstream.limited)
         has_started = await pull.run()
         seconds = time.monotonic() - began - pull.timeouts * DIAL_SECONDS
         self.starts.check_start(pull, rows, seconds, has_started=has_started)
         self.starts.check_timeouts(pull, began, is_promised=None in rows.values())
-        self.starts.check_load(pull, self.upstream.limited[name] - limited)
+        self.starts.check_load(pull, [what for node, what in self.upstream.limited[limited:] if node == name])
         if has_started:
             pull.visit.machine.containerd.store(pull.image)
             self.starts.note_pull(pull, rows)
