@@ -135,14 +135,15 @@ class AccessControl:
         if mode is Mode.AUTO and settings.pull_through:
             self.skipped = SkippedParts(self.access.requests, tasks)
             public_images = PublicImages(self.access.requests, self.skipped)
-            store.follow(lambda _change: public_images.changed())
+            store.follow(lambda _change: public_images.changed.set())
             tasks.keep_running(public_images.run, name="finding public images")
 
     def offline(self, role: ClientRole, copy: CheckedCopy) -> tuple[DryRunClient, DryRun]:
         """See `DryRunClients`."""
         core = self._core.knowing_only(copy.names)
         policy = role.policy(self.own_access.authorizer.policy)
-        access, dry_run = self._in_outage(partial(DryRun, is_online=copy.is_online), policy, self.facts, core)
+        of_copy = partial(DryRun, is_online=copy.is_online, is_deleted=copy.is_deleted)
+        access, dry_run = self._in_outage(of_copy, policy, self.facts, core)
         return DryRunClient(access, role.authorization, core), dry_run
 
     def online(self, role: ClientRole) -> DryRunClient:

@@ -371,12 +371,14 @@ class GatedNode:
                 await requests.context.authorizer.authorize(*requests.part(_part(digest, client.authorization)))
 
         roles = await self.login.roles(IMAGE, is_missing=is_missing)
-        copy = CheckedCopy(scope=SCOPE, names={}, roles=roles, is_for_pods=False, is_online=is_online)
+        copy = CheckedCopy(
+            scope=SCOPE, names={}, roles=roles, is_for_pods=False, is_online=is_online, is_deleted=is_missing
+        )
         return await ReadinessCheck(self._policy, self.facts, self).check(copy, pull)
 
     def offline(self, role: ClientRole, copy: CheckedCopy) -> tuple[DryRunClient, DryRun]:
         common = role.policy(self._policy), self.facts, CheckCache(self._cluster.clock), self.kept, _METRICS, 0.0
-        dry_run = DryRun(*common, is_online=copy.is_online)
+        dry_run = DryRun(*common, is_online=copy.is_online, is_deleted=copy.is_deleted)
         requests = self._requests(Authorizer(*common, EndlessOutage(), dry_run))
         return DryRunClient(Mock(requests=requests), role.authorization), dry_run
 

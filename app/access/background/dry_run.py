@@ -54,12 +54,14 @@ class DryRun(Fallbacks):
 
     Attributes:
         is_online: whether upstream has just responded to this node. An import then counts for nothing.
+        is_deleted: whether the keeper knows that upstream has deleted the image.
         has_undated: whether a request was allowed by a fact that upstream should confirm: one that this version of
             peerd has not heard, or that an image was public some time ago.
         repeats: for each identity that was allowed, a function that repeats its first decision with the latest facts.
     """
 
     is_online: bool = False
+    is_deleted: bool = False
     has_undated: bool = False
     repeats: dict[Identity, Callable[[], Decision]] = field(default_factory=dict)
     _is_of_image: bool = False
@@ -93,7 +95,8 @@ class DryRun(Fallbacks):
             facts=Facts(),
             is_image=request.is_in_registry,
             is_kept=True,
-            is_deleted=not self.is_online,
+            is_deleted=self.is_deleted,
+            is_ready=not (self.is_online or request.is_in_registry),
             shares_imports=not self.is_online,
             is_unrestricted_by_policy=request.is_unrestricted_by_policy,
         )

@@ -26,26 +26,22 @@ change."""
 
 
 class PublicImages:
-    """Checks containerd's images in the background, one image at a time."""
+    """Checks containerd's images in the background, one image at a time. Set `changed` when they change."""
 
     def __init__(self, requests: Requests, skipped: SkippedParts) -> None:
         self._requests = requests
         self._authorizer = requests.context.authorizer
         self._facts = requests.context.authorizer.facts
         self._skipped = skipped
-        self._changed = asyncio.Event()
+        self.changed = asyncio.Event()
         self._answered: set[ManifestInRegistry] = set()
-
-    def changed(self) -> None:
-        """Wake up `run`, because containerd's images have changed."""
-        self._changed.set()
 
     async def run(self) -> None:
         """Check the images after each change, and at least every `RETRY_SECONDS`. Runs until cancelled."""
         while True:
-            self._changed.clear()
+            self.changed.clear()
             await self.check()
-            await sleep_until_set(self._changed, RETRY_SECONDS)
+            await sleep_until_set(self.changed, RETRY_SECONDS)
 
     async def check(self) -> None:
         """Find out which of containerd's images are public.

@@ -95,6 +95,7 @@ class CheckedCopy:
         is_for_pods: whether the pod listener (`--hub-addr`) serves content from the copy's host. If so, and the pull
             of the first role works, that role is also simulated as a pod.
         is_online: whether upstream has just resolved the listed tag, model or URL to this copy's version.
+        is_deleted: whether upstream has deleted this image, so that its 404s were no denials.
     """
 
     scope: Name
@@ -102,6 +103,7 @@ class CheckedCopy:
     roles: Sequence[ClientRole]
     is_for_pods: bool
     is_online: bool
+    is_deleted: bool = False
 
 
 @dataclass(frozen=True, slots=True)

@@ -24,7 +24,7 @@ from app.errors import (
 from app.keep.formats import KeptCopy
 from app.keep.goal import Goal, GoalProgress
 from app.keep.keeper_versions import CHECK_SECONDS, KeeperVersions
-from app.keep.rules import Followed, Resolved, SeenVersion, UpstreamState
+from app.keep.rules import Deleted, Followed, Resolved, SeenVersion, UpstreamState
 from app.peer_rpc.documents import PullInstruction
 from app.puller import Puller, PullJob, Via
 from app.upstream.auth.credentials import CredentialFile
@@ -189,10 +189,13 @@ class KeptContent(ABC):
         if at is not None and not self._context.readiness.policy.uses_records:
             # Without stored facts, only a client's own recent authorization counts.
             roles = [replace(role, client_group=ClientGroup.ACCEPTED) for role in roles]
-        is_for_pods = at is not None and self._context.upstream.is_for_pods(at)
-        is_online = isinstance(upstream_state, Resolved | Followed)
         return CheckedCopy(
-            scope=scope, names=kept_copy.resolutions, roles=roles, is_for_pods=is_for_pods, is_online=is_online
+            scope=scope,
+            names=kept_copy.resolutions,
+            roles=roles,
+            is_for_pods=at is not None and self._context.upstream.is_for_pods(at),
+            is_online=isinstance(upstream_state, Resolved | Followed),
+            is_deleted=isinstance(upstream_state, Deleted),
         )
 
 

@@ -116,7 +116,18 @@ class Ready:
         is_public = version.repository not in self._upstream.once_private
         if client_group is None or (is_public and client_group != "everybody"):
             violation = Violation(4, f"{machine.name} calls {version} ready for {client_group}")
-            self._world.excuse(violation, self._limit_of_knowledge(version) if client_group else None)
+            limit = self._limit_of_knowledge(version) or self._limit_of_lost_deletion(machine, version)
+            self._world.excuse(violation, limit if client_group else None)
+
+    def _limit_of_lost_deletion(self, machine: Machine, version: Version) -> Limit | None:
+        """A node has got a 404, and the keepers that knew it to be a deletion are gone."""
+        upstream = self._upstream
+        answers = upstream.answers_to(None, version.repository, since=machine.answers_before)
+        has_404 = any((one.node, one.reference, one.status) == (machine.name, version.id, 404) for one in answers)
+        is_known = any("deleted" in (one.why or "") for one in self._reports(machine, version))
+        is_any_gone = any(one.is_cut_off or not one.process or one.has_lost_records for one in self._machines)
+        is_unchecked = upstream.outage or time.monotonic() < upstream.outage_at + 2 * INTERVAL_SECONDS
+        return first_of({Limit.REFUSED_PART: has_404 and not is_known and is_any_gone and is_unchecked})
 
     def _limit_of_knowledge(self, version: Version) -> Limit | None:
         """An outage can end between the anonymous request for a part and the next one, which may use a credential."""
@@ -175,7 +186,7 @@ class Ready:
         if version.repository not in self._upstream.once_private:
             is_narrow = any(one.ready().get(version) == "nodes" for one in self._machines)
             limit = limit or (self._limit_of_knowledge(version) if is_narrow else None)
-            limit = limit or self._limit_of_404(machine, version)
+            limit = limit or self._limit_of_404(machine, version) or self._limit_of_lost_deletion(machine, version)
             return self._for_all(Promise(4, machine, (None,), version, limit))
         if self._is_said_to_be_for_all(machine, version) or self._must_be_for_all(machine, version):
             return self._for_all(Promise(4, machine, (None,), version, limit or self._limit_of_node(machine, version)))
