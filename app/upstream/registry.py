@@ -520,7 +520,7 @@ class Registries:
         client can log in only at the registry.
         """
         if scope.login.is_new:
-            budget.ask_anew()
+            budget.asks_anew = True
         log_in = LogIns(self._tokens, self._guard, budget, first=scope.url.origin, scope=scope)
         try:
             hop = await log_in.first_hop(scope)

@@ -171,22 +171,20 @@ class RetryPolicy:
 
 @dataclass(slots=True)
 class RetryBudget:
-    """The deadline and the remaining retries of one operation, which sends its requests one after the other."""
+    """The deadline and the remaining retries of one operation, which sends its requests one after the other.
+
+    Attributes:
+        asks_anew: whether to ignore the pauses after the 429s of other operations, unless they had `Retry-After`. The
+            host may have recovered, and its denial must not go unheard because of a pause that is only a guess.
+    """
 
     _policy: RetryPolicy
     _deadline: float
     _quick_retries: int
     _waits_if_limited: bool = True
     _pauses: int = 0
-    _asks_anew: bool = False
+    asks_anew: bool = False
     _limited: set[Hashable] = field(default_factory=set)
-
-    def ask_anew(self) -> None:
-        """Ignore the pauses after the 429s of other operations, unless the host has asked for them with `Retry-After`.
-
-        The host may have recovered, and its denial must not go unheard because of a pause that is only a guess.
-        """
-        self._asks_anew = True
 
     async def send(self, hop: Hop, send: Send) -> UpstreamResponse:
         """Send a request to `hop` with `send`, and return the response. Retry it as far as the budget allows.
@@ -215,7 +213,7 @@ class RetryBudget:
 
     def _applies(self, pause: Pause, hop: Hop) -> bool:
         is_guess = not pause.has_retry_after and hop.quota not in self._limited
-        return pause.until > self._policy.clock() and not (is_guess and self._asks_anew)
+        return pause.until > self._policy.clock() and not (is_guess and self.asks_anew)
 
     async def _send_once(self, hop: Hop, send: Send) -> UpstreamResponse | None:
         """Send the request once, and return the response, or None if the caller should repeat the request.

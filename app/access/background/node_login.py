@@ -79,8 +79,10 @@ class NodeLogin:
 
         The denial is ended by repeating the access check with that credential.
         """
-        if (own := await self._as_node(image)) is not None and await self._is_denied(own):
-            await self._ask(image, own)
+        if (own := await self._as_node(image)) is not None:
+            node = await self._facts.principals(own, own.client)
+            if any(map(self._facts.of(own.scope).denies, node.current)):
+                await self._ask(image, own)
 
     async def may_keep(self, image: ManifestInRegistry, *, is_missing: bool) -> bool:
         """Return whether this node has a credential for an image, or the records show that it needs none.
@@ -115,12 +117,8 @@ class NodeLogin:
             await asyncio.sleep(interval_seconds)
 
     def note_pull(self, image: ManifestInRegistry) -> None:
-        """Queue a manifest for `follow_pulls`, if the client has requested it with a credential.
-
-        A pull that has met a rate limit causes no further request.
-        """
-        failure = self._authorizer.outages.failure_of_pull(self._authorizer.client_of(image), image)
-        if image.authorization is not None and failure is None:
+        """Queue a manifest for `follow_pulls`, if the client has requested it with a credential."""
+        if image.authorization is not None and not self._authorizer.spares_registry(image):
             with suppress(asyncio.QueueFull):
                 self._pulls.put_nowait(replace(image, authorization=None))
 
@@ -153,9 +151,6 @@ class NodeLogin:
             await self._ask(image, own)
         else:
             await upstream.registries.note_login_needed(image)
-
-    async def _is_denied(self, own: AccessRequest[None]) -> bool:
-        return any(map(self._facts.of(own.scope).denies, (await self._facts.principals(own, own.client)).current))
 
     async def _ask(self, image: ManifestInRegistry, own: AccessRequest[None]) -> None:
         """Ask the registry for an image with the node credential, and only record the result."""

@@ -131,7 +131,8 @@ class SkippedParts:
     def _begin(self, served: Part, parts: Iterable[Part]) -> None:
         """Start confirming `parts` with the credential of the request `served`."""
         unasked = (one for one in dict.fromkeys(parts) if one not in self._asking)
-        if (new := list(islice(self._sift(unasked), BATCH_MAX))) and len(self._asking) < PARTS_MAX:
+        new = list(islice(self._sift(unasked), BATCH_MAX))
+        if new and len(self._asking) < PARTS_MAX and not self._authorizer.spares_registry(served):
             self._asking.update(new)
             task = self._tasks.create_task(self._confirm_all(served, new), name=f"parts of {served}")
             task.add_done_callback(lambda _task: self._asking.difference_update(new))

@@ -115,6 +115,10 @@ class Authorizer:
         """Return the `Waiter.client` of a request: a hash of its registry and its credential."""
         return self.check_cache.pull(Name(location.host), Identity(location.authorization))
 
+    def spares_registry(self, location: BlobInRegistry | ManifestInRegistry) -> bool:
+        """Return whether a client's pull has met a rate limit or silence, and may cause no further requests."""
+        return self.outages.failure_of_pull(self.client_of(location), location) is not None
+
     # Without upstream
 
     async def _known[T](

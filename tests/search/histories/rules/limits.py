@@ -50,7 +50,7 @@ class Limit(Enum):
 
     # A rate limit has got more requests
 
-    MISSING_LAYER = OUTAGES, "It still tries to download a layer that no node has"
+    MISSING_LAYER = OUTAGES, "It still asks for a layer that it cannot serve otherwise"
 
     # A copy is gone
 

@@ -150,10 +150,10 @@ class Starts:
         """Whether that node still has the image, and each layer that it lacks is on another node."""
         if pulled.machine is None or pulled.image.tag not in pulled.machine.containerd.stored:
             return False
-        return all(map(self._is_anywhere, pulled.image.parts))
-
-    def _is_anywhere(self, digest: str) -> bool:
-        return any(one.containerd.has(digest) or digest in self._cached[one] for one in self._machines)
+        return all(
+            any(one.containerd.has(digest) or digest in self._cached[one] for one in self._machines)
+            for digest in pulled.image.parts
+        )
 
     def check_start(self, pull: Pull, rows: Rows, seconds: float, *, has_started: bool) -> None:
         """`seconds` do not include containerd's own wait for the registry."""
@@ -196,8 +196,8 @@ class Starts:
         machine = pull.visit.machine
         identities = (1 + pull.has_sent_secret) * (1 + machine.has_credential)
         if len(limited) > identities and not machine.listed and not pull.image.foreign:
-            missing = {digest for digest in pull.image.layers if not self._is_anywhere(digest)}
-            limit = first_of({Limit.MISSING_LAYER: sum(one not in missing for one in limited) <= identities})
+            others = [one for one in limited if one != pull.failed_at or one not in pull.image.layers]
+            limit = first_of({Limit.MISSING_LAYER: len(others) <= identities})
             message = f"the pull of {pull.image.tag} by {pull.visit} has cost {len(limited)} requests with 429"
             self._world.excuse(Violation(9, message), limit)
         self._world.counts["a pull has met a rate limit"] += bool(limited)

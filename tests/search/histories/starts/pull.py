@@ -18,6 +18,7 @@ class Pull:
     Attributes:
         has_sent_secret: whether the node has challenged it.
         from_node: the digests that the node has sent.
+        failed_at: the part that neither the node nor the registry has sent.
         statuses: all of the node's.
         timeouts: how often containerd has waited DIAL_SECONDS for the registry.
     """
@@ -28,6 +29,7 @@ class Pull:
         self.image = image
         self.has_sent_secret = False
         self.from_node: set[str] = set()
+        self.failed_at: str | None = None
         self.statuses: list[int] = []
         self.timeouts = 0
         self.has_timed_out_for_tag = False
@@ -46,6 +48,7 @@ class Pull:
             if containerd.is_unpacked(image, digest):
                 continue
             if not (containerd.has(digest) or await get("GET", image.path(digest), digest)):
+                self.failed_at = digest
                 return False
             if image.layers.get(digest, digest) != digest:  # It unpacks the layer, and finds another diff ID.
                 return False
