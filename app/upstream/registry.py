@@ -273,10 +273,10 @@ class Registries:
     async def _ask_for_document(self, method: str, location: ManifestInRegistry | ListInRegistry) -> UpstreamResponse:
         headers = _ACCEPT_LISTS if isinstance(location, ListInRegistry) else _ACCEPT_MANIFESTS
         send = sending(partial(self._client.send, method, body_bytes_max=DOCUMENT_SIZE_MAX), headers)
-        # A download is worth the wait even for containerd, because it saves all other nodes that request.
+        # Once a pull has begun, a manifest is worth the wait even for containerd: it saves other nodes the download.
         is_head = method == "HEAD"
-        has_other_source = isinstance(location, ManifestInRegistry) and location.attempt is not Attempt.ONLY
-        budget = self._retries.begin(waits_if_limited=not (is_head and has_other_source))
+        is_first = is_head and isinstance(location, ManifestInRegistry) and location.begins_pull
+        budget = self._retries.begin(waits_if_limited=not is_first or location.attempt is Attempt.ONLY)
         _, response = await self.ask(location, send, budget, is_head=is_head)
         return response
 
