@@ -19,7 +19,7 @@ from app.content.location import BlobInRegistry
 from app.content.manifest_document import BlobDescriptor
 from app.content.names import Name
 from app.content.requester import Requester
-from app.errors import PeerdError, UpstreamBlocked, UpstreamDenied, UpstreamDown, UpstreamUnavailable
+from app.errors import PeerdError, UpstreamBlocked, UpstreamDenied, UpstreamDown, UpstreamLimited, UpstreamUnavailable
 from app.resolver.manifests import FoundManifest
 from tests.access.authorizers import (
     ALICE,
@@ -148,6 +148,19 @@ async def test_pull_counts_even_if_the_anonymous_check_got_no_response(authorize
     await get_manifest(authorizers, second, ALICE)
     authorizers.begin_outage()
     assert await first.admits(LAYER, ALICE)
+
+
+async def test_pull_that_has_met_a_rate_limit_asks_about_no_skipped_layer(authorizers: Authorizers) -> None:
+    node = authorizers.node()
+    authorizers.registry.sizes = {ALICE: SIZE}
+    await get_manifest(authorizers, node, ALICE)
+    node.hold(WITH_DISCARDED_LAYER)
+    authorizers.begin_outage()
+    authorizers.registry.failure = UpstreamLimited("429")
+    assert await node.admits(MANIFEST, ALICE)
+    asked = list(authorizers.registry.asked)
+    await get_manifest(authorizers, node, ALICE)
+    assert authorizers.registry.asked == asked
 
 
 async def test_layer_of_two_simultaneous_pulls_is_confirmed(authorizers: Authorizers) -> None:

@@ -2,19 +2,22 @@
 
 import asyncio
 import logging
+from dataclasses import replace
 from email.utils import formatdate
 from pathlib import Path
 from time import time as seconds_since_epoch
 
 import pytest
 
-from app.errors import UpstreamUnavailable, UpstreamUntrusted
+from app.content.location import Attempt
+from app.errors import UpstreamLimited, UpstreamUnavailable, UpstreamUntrusted
 from app.upstream.retry import RetryPolicy
 from app.upstream.source import UpstreamSource
 from tests.support.origin import always
 from tests.upstream.certificates import Authority
 from tests.upstream.conversation import Asked, Wire, in_turn, part, response, serving, upstream
 from tests.upstream.reading import VirtualTime, content, etag, fetch, file
+from tests.upstream.registry import MANIFEST, Registry, configured, manifest
 
 DATA = bytes(range(256))
 honest = serving(DATA, ETag='"e"')
@@ -51,6 +54,16 @@ async def test_no_request_before_retry_after_has_passed(source: UpstreamSource, 
         assert len(store.asked) == 1
         time.now += 60
         assert await fetch(source, what, 5, 9) == DATA[5:9]
+
+
+async def test_containerd_waits_out_a_429_only_once_its_pull_has_begun(open_source) -> None:
+    """ECR Public allows one request a second, so the manifest in an index always meets the limit."""
+    inside = replace(manifest("example.local"), attempt=Attempt.FIRST)
+    async with upstream(in_turn(*[always(response(429))] * 2, Registry())) as store:
+        source = await open_source(configured(store.port))
+        with pytest.raises(UpstreamLimited):
+            await source.manifest_stat(replace(inside, begins_pull=True))
+        assert (await source.manifest_stat(inside)).size == len(MANIFEST)
 
 
 async def test_untrusted_certificate_fails_immediately_and_is_logged_once(
