@@ -146,7 +146,8 @@ class Authorizer:
                     is_checked=cached is not None,
                     is_manifest=isinstance(request.location, ManifestInRegistry),
                 )
-                if proof is None:
+                is_rejected = client.login is not None and self.facts.of(client.login[0]).denies(client.login[1])
+                if proof is None or is_rejected:
                     continue
                 size = proof.size
             lookup.use(identity)

@@ -98,6 +98,14 @@ EXAMPLES = {
         _step("expire", "ann"),
         _start("b", "ann", PRIVATE),
     ),
+    "deleted-account-has-a-fresh-verdict": _history(
+        _start("a", "ann", PRIVATE),
+        _start("b", "ann", f"{BLUE}:1", 4),
+        _step("expire", "ann"),
+        _start("a", "ann", PRIVATE, 4),
+        _step("outage", "429"),
+        _step("read", "b", "ann", f"{BLUE}:1", BLUE, "local"),
+    ),
     **{
         f"one-node-has-seen-{name}": _history(
             _step("start_pods_at_once", None, PUBLIC, then=4),
