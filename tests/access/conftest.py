@@ -4,14 +4,16 @@ from pathlib import Path
 import pytest
 
 from tests.access.authorizers import Authorizers, running_authorizers
-from tests.access.private_upstreams import PrivateRegistry, SignedStore, running_private_registry, running_signed_store
+from tests.access.private_upstreams import SignedStore, running_signed_store, set_access
 from tests.access.world import World, running_world
+from tests.support.registry import Registry
 
 
 @pytest.fixture(scope="module")
-def private(new_folder: Callable[[], Path]) -> Iterator[PrivateRegistry]:
-    with running_private_registry(new_folder()) as private:
-        yield private
+def private(htpasswd_registry: Registry) -> Registry:
+    """A docker-registry with two users."""
+    set_access(htpasswd_registry, colleague=True)
+    return htpasswd_registry
 
 
 @pytest.fixture(scope="module")

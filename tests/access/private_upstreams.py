@@ -8,7 +8,7 @@ from pathlib import Path
 
 from tests.access.world import basic
 from tests.support.blob_store import BlobStore, running_blob_store
-from tests.support.registry import AUTHORIZATION, HTPASSWD, Registry, running_registry
+from tests.support.registry import AUTHORIZATION, HTPASSWD, Registry
 
 # `htpasswd -nbBC 4 colleague another`.
 _COLLEAGUE = "colleague:$2y$04$peerdpeerdpeerdpeerdpO6YB1bLmqJunVRw9tDq3r.vMjXbwGKpm\n"
@@ -29,31 +29,12 @@ def headers_of(client: str) -> dict[str, str]:
     return {} if credential is None else {"Authorization": credential}
 
 
-@dataclass(frozen=True)
-class PrivateRegistry:
-    """A docker-registry with two users. One of them can be removed."""
-
-    registry: Registry
-    htpasswd: Path
-
-    def set_access(self, *, colleague: bool) -> None:
-        """Add or remove the second user. distribution reads the file again if it is newer."""
-        before = self.htpasswd.stat().st_mtime_ns
-        self.htpasswd.write_text(HTPASSWD + (_COLLEAGUE if colleague else ""))
-        os.utime(self.htpasswd, ns=(before + 2_000_000_000, before + 2_000_000_000))
-
-    def asked(self, path: str) -> int:
-        """The number of requests for this path so far."""
-        return sum(line.target.partition("?")[0] == path for line in self.registry.log())
-
-
-@contextmanager
-def running_private_registry(folder: Path) -> Iterator[PrivateRegistry]:
-    """Run a private registry with both users within this block."""
-    with running_registry(folder, with_password=True) as registry:
-        private = PrivateRegistry(registry, folder / "htpasswd")
-        private.set_access(colleague=True)
-        yield private
+def set_access(registry: Registry, *, colleague: bool) -> None:
+    """Add or remove the second user of a registry with passwords. distribution reads the file again if it is newer."""
+    htpasswd = registry.folder / "htpasswd"
+    before = htpasswd.stat().st_mtime_ns
+    htpasswd.write_text(HTPASSWD + (_COLLEAGUE if colleague else ""))
+    os.utime(htpasswd, ns=(before + 2_000_000_000, before + 2_000_000_000))
 
 
 @dataclass(frozen=True)

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.access.private_upstreams import CLIENTS, PrivateRegistry, headers_of
+from tests.access.private_upstreams import CLIENTS, headers_of
 from tests.conftest import Cluster
 from tests.support import made
 from tests.support.events import events_of
@@ -35,12 +35,12 @@ class CachedContent:
 
 
 @pytest.fixture(scope="module")
-def options(new_folder: Callable[[], Path], private: PrivateRegistry, registry: Registry) -> list[str]:
+def options(new_folder: Callable[[], Path], private: Registry, registry: Registry) -> list[str]:
     """For nodes whose own credential gives access to all content."""
     config = write_auths(new_folder(), {"private.test": {"auth": AUTHORIZATION.removeprefix("Basic ")}})
     return [
         *("--consent", "upstream"),
-        *("--registry", f"private.test={private.registry.url}"),
+        *("--registry", f"private.test={private.url}"),
         *("--registry", f"public.test={registry.url}"),
         *("--registry-auth", str(config)),
     ]
@@ -57,12 +57,12 @@ def patient_nodes(cluster: Cluster, options: list[str]) -> list[Node]:
 
 
 @pytest.fixture(scope="module")
-def contents(nodes: list[Node], private: PrivateRegistry, registry: Registry) -> dict[str, CachedContent]:
+def contents(nodes: list[Node], private: Registry, registry: Registry) -> dict[str, CachedContent]:
     """Content of each kind, cached on every node."""
     layer, other, public = (made.content(seed, 2_500_000) for seed in ("private layer", "private file", "public layer"))
-    digest, by_url = (private.registry.push_blob("team/app", data) for data in (layer, other))
+    digest, by_url = (private.push_blob("team/app", data) for data in (layer, other))
     manifest = document(config=config_of(private), layers=[descriptor("application/octet-stream", layer)])
-    private.registry.push_manifest("team/app", "v1", manifest, MANIFEST)
+    private.push_manifest("team/app", "v1", manifest, MANIFEST)
     by_digest = f"/v2/team/app/manifests/{made.digest_of(manifest)}"
     url = f"/v2/team/app/blobs/{by_url}"
     public_blob = f"/v2/team/app/blobs/{registry.push_blob('team/app', public)}"
@@ -72,7 +72,7 @@ def contents(nodes: list[Node], private: PrivateRegistry, registry: Registry) ->
         ),
         "a private manifest by tag": CachedContent("/v2/team/app/manifests/v1?ns=private.test", manifest, by_digest),
         "a private manifest by digest": CachedContent(f"{by_digest}?ns=private.test", manifest, by_digest),
-        "a private file": CachedContent(f"/blobs/{private.registry.url}{url}", other, url, at_blobs=True),
+        "a private file": CachedContent(f"/blobs/{private.url}{url}", other, url, at_blobs=True),
         "a public blob": CachedContent(f"{public_blob}?ns=public.test", public, public_blob),
         "a public file": CachedContent(f"/blobs/{registry.url}{public_blob}", public, public_blob, at_blobs=True),
     }
@@ -140,32 +140,32 @@ def test_public_content_is_served_to_all_clients(
 @pytest.mark.parametrize("client", CLIENTS)
 @pytest.mark.parametrize("content", ["a private blob", "a private manifest by digest", "a private file"])
 def test_one_request_to_upstream_per_client_and_content(
-    patient_nodes: list[Node], private: PrivateRegistry, client: str, content: str
+    patient_nodes: list[Node], private: Registry, client: str, content: str
 ) -> None:
     """Each client requests different content, so that no decision is remembered from another one."""
     node = patient_nodes[0]
     data = made.content(f"{client} and {content}", 5_000)
     if content == "a private manifest by digest":
         data = document(config=config_of(private), layers=[], annotations={"for": client})
-        private.registry.push_manifest("team/app", "once", data, MANIFEST)
+        private.push_manifest("team/app", "once", data, MANIFEST)
         path = f"/v2/team/app/manifests/{made.digest_of(data)}"
     else:
-        path = f"/v2/team/app/blobs/{private.registry.push_blob('team/app', data)}"
-    target = f"/blobs/{private.registry.url}{path}" if content == "a private file" else f"{path}?ns=private.test"
+        path = f"/v2/team/app/blobs/{private.push_blob('team/app', data)}"
+    target = f"/blobs/{private.url}{path}" if content == "a private file" else f"{path}?ns=private.test"
     assert node.ask(target, headers={"Authorization": AUTHORIZATION}).body == data
     expected_requests = {"a user": 0, "no credential": 1, "another user": 1}.get(
         client, 2
     )  # After a refusal, there is also an anonymous request.
-    before = private.asked(path)
+    before = private.requests_for(path)
     for _ in range(5):  # Another client's request for a manifest would begin a pull, which always asks.
         node.ask(target, headers={**headers_of(client), **(CONTAINERD if "manifest" in content else {})})
     # A 401 to an anonymous request counts for its repository for a moment.
     anonymous = client not in PERMITTED_CLIENTS
-    assert expected_requests - anonymous <= private.asked(path) - before <= expected_requests
+    assert expected_requests - anonymous <= private.requests_for(path) - before <= expected_requests
 
 
-def config_of(private: PrivateRegistry) -> dict[str, object]:
-    digest = private.registry.push_blob("team/app", b"{}")
+def config_of(private: Registry) -> dict[str, object]:
+    digest = private.push_blob("team/app", b"{}")
     return {"mediaType": "application/vnd.oci.image.config.v1+json", "digest": digest, "size": 2}
 
 
@@ -178,10 +178,10 @@ def test_error_has_challenge_of_upstream(nodes: list[Node], contents: dict[str, 
     assert "www-authenticate" not in reply.headers
 
 
-def test_blob_in_private_and_public_repository(nodes: list[Node], private: PrivateRegistry, registry: Registry) -> None:
+def test_blob_in_private_and_public_repository(nodes: list[Node], private: Registry, registry: Registry) -> None:
     """Clients get the blob by the public registry's name, but not by the private registry's."""
     data = made.content("in both", 300_000)
-    digest = private.registry.push_blob("team/app", data)
+    digest = private.push_blob("team/app", data)
     assert registry.push_blob("public/app", data) == digest
     target = f"/v2/team/app/blobs/{digest}?ns=private.test"
     assert nodes[2].ask(target, headers={"Authorization": AUTHORIZATION}).body == data
@@ -191,11 +191,9 @@ def test_blob_in_private_and_public_repository(nodes: list[Node], private: Priva
 
 
 @pytest.mark.smoke
-def test_private_blob_is_not_served_by_a_public_name(
-    nodes: list[Node], private: PrivateRegistry, registry: Registry
-) -> None:
+def test_private_blob_is_not_served_by_a_public_name(nodes: list[Node], private: Registry, registry: Registry) -> None:
     data = made.content("only private", 300_000)
-    digest = private.registry.push_blob("team/app", data)
+    digest = private.push_blob("team/app", data)
     public = registry.push_blob("public/app", b"public")
     target = f"/v2/team/app/blobs/{digest}?ns=private.test"
     assert nodes[2].ask(target, headers={"Authorization": AUTHORIZATION}).body == data
@@ -218,9 +216,9 @@ def test_metrics_count_decisions_without_identities(nodes: list[Node], contents:
 
 
 @pytest.mark.usefixtures("contents")
-def test_events_name_only_registries_and_hosts(nodes: list[Node], private: PrivateRegistry, registry: Registry) -> None:
+def test_events_name_only_registries_and_hosts(nodes: list[Node], private: Registry, registry: Registry) -> None:
     with events_of(nodes[0]) as events:
         images_event = next(document for name, document in events if name == "images" and document["members"] == NODES)
     names = {image["name"] for image in images_event["images"]}
-    assert names >= {"private.test", "public.test", private.registry.netloc, registry.netloc}
+    assert names >= {"private.test", "public.test", private.netloc, registry.netloc}
     assert not any("/" in name for name in names)

@@ -6,7 +6,7 @@ from urllib.parse import quote
 
 import pytest
 
-from tests.access.private_upstreams import PrivateRegistry, SignedStore, headers_of
+from tests.access.private_upstreams import SignedStore, headers_of, set_access
 from tests.support import made
 from tests.support.nodes import PATIENT, Node, running_alone, running_nodes, wait_until_agreed
 from tests.support.registry import AUTHORIZATION, Registry
@@ -17,10 +17,10 @@ NewFolder = Callable[[], Path]
 
 
 @pytest.fixture(scope="module")
-def options(private: PrivateRegistry, registry: Registry) -> list[str]:
+def options(private: Registry, registry: Registry) -> list[str]:
     return [
         *("--consent", "upstream"),
-        *("--registry", f"private.test={private.registry.url}"),
+        *("--registry", f"private.test={private.url}"),
         *("--registry", f"public.test={registry.url}"),
     ]
 
@@ -81,20 +81,20 @@ def test_consent_is_remembered_per_signature(node: Node, signed_store: SignedSto
     assert node.ask(f"/blobs/{bare}").status == 403
 
 
-def test_removed_user_loses_access(forgetful_node: Node, private: PrivateRegistry) -> None:
+def test_removed_user_loses_access(forgetful_node: Node, private: Registry) -> None:
     data = made.content("until shut out", 100_000)
-    digest = private.registry.push_blob("team/app", data)
+    digest = private.push_blob("team/app", data)
     target = f"/v2/team/app/blobs/{digest}?ns=private.test"
     colleague = headers_of("another user")
     assert forgetful_node.ask(target, headers=colleague).body == data
-    private.set_access(colleague=False)
+    set_access(private, colleague=False)
     try:
         forgetful_node.program.wait_until(
             lambda: forgetful_node.ask(target, headers=colleague).status == 404, "refusing the removed user"
         )
         assert forgetful_node.ask(target, headers=headers_of("a user")).body == data
     finally:
-        private.set_access(colleague=True)
+        set_access(private, colleague=True)
     # Refusals also expire.
     forgetful_node.program.wait_until(
         lambda: forgetful_node.ask(target, headers=colleague).status == 200, "accepting the user again"
@@ -102,16 +102,16 @@ def test_removed_user_loses_access(forgetful_node: Node, private: PrivateRegistr
 
 
 def test_consent_while_upstream_is_unreachable(
-    node: Node, forgetful_node: Node, private: PrivateRegistry, registry: Registry
+    node: Node, forgetful_node: Node, private: Registry, registry: Registry
 ) -> None:
     data = made.content("while away", 100_000)
-    secret = f"/v2/team/app/blobs/{private.registry.push_blob('team/app', data)}?ns=private.test"
+    secret = f"/v2/team/app/blobs/{private.push_blob('team/app', data)}?ns=private.test"
     public = f"/v2/team/app/blobs/{registry.push_blob('team/app', data)}?ns=public.test"
     user = headers_of("a user")
     for one in (node, forgetful_node):
         assert one.ask(secret, headers=user).body == data
         assert one.ask(public).body == data
-    with private.registry.program.stopped(), registry.program.stopped():
+    with private.program.stopped(), registry.program.stopped():
         forgetful_node.program.wait_until(
             lambda: forgetful_node.ask(secret, headers=user).status == 404, "in need of consent again"
         )
@@ -121,19 +121,19 @@ def test_consent_while_upstream_is_unreachable(
         for one in (node, forgetful_node):
             assert one.ask(public).body == data
             assert one.ask(public, headers=headers_of("another user")).body == data
-        url = f"/blobs/{private.registry.url}{secret.partition('?')[0]}"
+        url = f"/blobs/{private.url}{secret.partition('?')[0]}"
         assert node.ask(url, headers=user).status == 502
 
 
 def test_credentials_are_not_written_to_disk_or_api(
-    new_folder: NewFolder, options: list[str], private: PrivateRegistry, signed_store: SignedStore
+    new_folder: NewFolder, options: list[str], private: Registry, signed_store: SignedStore
 ) -> None:
     folder = new_folder()
     signed_store.put("unwritten", b"x" * 1000)
     url = signed_store.sign("unwritten", "not-for-logs")
     credential = AUTHORIZATION.removeprefix("Basic ").encode()
     with running_alone(folder, *options, "--log-level", "debug") as node:
-        digest = private.registry.push_blob("team/app", made.content("unwritten", 1000))
+        digest = private.push_blob("team/app", made.content("unwritten", 1000))
         for client in ("a user", "no credential", "a user with a wrong password"):
             node.ask(f"/v2/team/app/blobs/{digest}?ns=private.test", headers=headers_of(client))
         assert node.ask(f"/blobs/{url}").status == 200

@@ -45,7 +45,7 @@ class Cluster:
     def publish(self, repository: str) -> OciImage:
         image = build_image(seed=repository, layers=LAYERS, layer_size=100_000)
         image = replace(image, target=image.manifest)
-        image.publish(self.folder / "data", repository, "1")
+        self.registry.publish(image, repository)
         return image
 
     def cost(self, repository: str, *, at_once: bool = False) -> tuple[int, list[Sent]]:

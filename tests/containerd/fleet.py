@@ -13,6 +13,7 @@ from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
+from typing import override
 
 from app.cache.layout import DATA_FILE, Layout
 from app.content.digest import Digest
@@ -37,15 +38,14 @@ class RegistryHost(Registry):
     """A docker-registry on its own host."""
 
     host: Host
-    storage: Path
 
     @property
     def netloc(self) -> str:
         return f"{self.host.address}:{self.port}"
 
+    @override
     def publish(self, image: OciImage, repository: str, tag: str = "1") -> str:
-        """Store an image in the registry. Returns its name for pulls."""
-        image.publish(self.storage, repository, tag)
+        super().publish(image, repository, tag)
         return f"{REGISTRY_NAME}/{repository}:{tag}"
 
 
@@ -250,10 +250,9 @@ def running_fleet(
 @contextmanager
 def running_registry_host(folder: Path, host: Host, *, with_password: bool = False) -> Iterator[RegistryHost]:
     """Run a registry on `host` within this block."""
-    storage = folder / "data"
-    storage.mkdir(parents=True)
+    (folder / "data").mkdir(parents=True)
     with running_registry(folder, with_password=with_password, host=host, port=REGISTRY_PORT) as registry:
-        yield RegistryHost(REGISTRY_PORT, registry.program, host, storage)
+        yield RegistryHost(REGISTRY_PORT, registry.program, folder, host)
 
 
 def certificates(folder: Path, hosts: Mapping[str, Host]) -> dict[str, list[str]]:

@@ -5,7 +5,6 @@ Images come from peers, also after restarts.
 
 import subprocess
 from collections.abc import Callable, Iterator
-from dataclasses import dataclass
 from pathlib import Path
 
 import pytest
@@ -21,7 +20,7 @@ from tests.support.commands import completed
 from tests.support.machine import Machine, machine
 from tests.support.nodes import PATIENT, AtLeast, Node, wait_until_agreed
 from tests.support.oci import OciImage, build_image
-from tests.support.registry import PASSWORD, USER, Registry, running_registry
+from tests.support.registry import PASSWORD, USER, Registry
 from tests.support.seeds import sized
 from tests.support.waiting import wait_until
 
@@ -30,6 +29,7 @@ pytestmark = pytest.mark.system
 LAYER_BYTES = sized(200_000, soak=2 << 20)
 ACCESSES = sized(["private"], soak=["public", "private"])
 """Of the images that come from a peer. The test of restarts pulls public ones on each platform."""
+LOGINS = {"public": (), "private": (USER, PASSWORD)}
 DOCUMENTED = {"aks", "containerd-2", "eks-containerd-2", "gke", "k3s", "kind", "rke2", "talos"}
 """The platforms in docs/platforms.md."""
 
@@ -90,28 +90,9 @@ class Kubelet:
         return self._machine.run(lambda: completed(command, env=self._programs.environ))
 
 
-@dataclass(frozen=True)
-class PublishedRegistry:
-    """A registry, with its storage folder and the credential of its users."""
-
-    registry: Registry
-    folder: Path
-    credential: tuple[str, ...] = ()
-
-    def publish(self, image: OciImage, repository: str) -> str:
-        """Store an image in the registry. Returns its name for pulls."""
-        image.publish(self.folder / "data", repository, "1")
-        return f"{self.registry.netloc}/{repository}:1"
-
-
 @pytest.fixture(scope="module")
-def stores(new_folder: Callable[[], Path]) -> Iterator[dict[str, PublishedRegistry]]:
-    public, private = new_folder(), new_folder()
-    with running_registry(public) as registry, running_registry(private, with_password=True) as with_password:
-        yield {
-            "public": PublishedRegistry(registry, public),
-            "private": PublishedRegistry(with_password, private, (USER, PASSWORD)),
-        }
+def registries(registry: Registry, htpasswd_registry: Registry) -> dict[str, Registry]:
+    return {"public": registry, "private": htpasswd_registry}
 
 
 @pytest.fixture(scope="module")
@@ -121,9 +102,9 @@ def keys(new_folder: Callable[[], Path]) -> Path:
 
 
 @pytest.fixture(scope="module")
-def options(stores: dict[str, PublishedRegistry], keys: Path) -> list[str]:
-    registries = [f"--registry={store.registry.netloc}={store.registry.url}" for store in stores.values()]
-    return [*registries, f"--hosts-dir={keys}"]
+def options(registries: dict[str, Registry], keys: Path) -> list[str]:
+    listed = [f"--registry={one.netloc}={one.url}" for one in registries.values()]
+    return [*listed, f"--hosts-dir={keys}"]
 
 
 @pytest.fixture(scope="module")
@@ -152,16 +133,16 @@ def kubelet(request: pytest.FixtureRequest, new_folder: Callable[[], Path], keys
 
 @pytest.fixture(scope="module")
 def pulled(
-    kubelet: Kubelet, stores: dict[str, PublishedRegistry], patient_nodes: list[Node]
+    kubelet: Kubelet, registries: dict[str, Registry], patient_nodes: list[Node]
 ) -> dict[str, tuple[OciImage, str]]:
     """An image for each kind of access, and its name. containerd has pulled it through the first node."""
     images = {}
     for access in ACCESSES:
-        store = stores[access]
+        registry = registries[access]
         image = build_image(seed=f"{kubelet.name}/{access}", layers=1, layer_size=LAYER_BYTES)
-        images[access] = image, store.publish(image, f"on/{kubelet.name}")
-        kubelet.run(kubelet.mirrors(store.registry, patient_nodes[0]).start)
-        kubelet.pull(images[access][1], *store.credential)
+        images[access] = image, registry.publish(image, f"on/{kubelet.name}")
+        kubelet.run(kubelet.mirrors(registry, patient_nodes[0]).start)
+        kubelet.pull(images[access][1], *LOGINS[access])
     wait_until_agreed(patient_nodes)
     return images
 
@@ -170,22 +151,22 @@ def pulled(
 def test_second_pull_comes_from_peer(
     access: str,
     kubelet: Kubelet,
-    stores: dict[str, PublishedRegistry],
+    registries: dict[str, Registry],
     patient_nodes: list[Node],
     pulled: dict[str, tuple[OciImage, str]],
 ) -> None:
-    store, node, (image, name) = stores[access], patient_nodes[1], pulled[access]
-    kubelet.run(kubelet.mirrors(store.registry, node).start)
+    registry, node, (image, name) = registries[access], patient_nodes[1], pulled[access]
+    kubelet.run(kubelet.mirrors(registry, node).start)
     size = sum(map(len, image.blobs.values()))
     with node.counting("peerd_received_bytes_total", AtLeast(0.95 * size), source="peer"):
-        kubelet.pull(name, *store.credential)
-    assert store.registry.sent(image) <= 1.05 * size
+        kubelet.pull(name, *LOGINS[access])
+    assert registry.sent(image) <= 1.05 * size
 
 
-def test_mirrors_survive_restarts(kubelet: Kubelet, stores: dict[str, PublishedRegistry], nodes: list[Node]) -> None:
-    store, node = stores["public"], nodes[0]
-    name = store.publish(build_image(seed=f"{kubelet.name}/restart", layers=1), f"restart/{kubelet.name}")
-    mirrors = kubelet.mirrors(store.registry, node)
+def test_mirrors_survive_restarts(kubelet: Kubelet, registries: dict[str, Registry], nodes: list[Node]) -> None:
+    registry, node = registries["public"], nodes[0]
+    name = registry.publish(build_image(seed=f"{kubelet.name}/restart", layers=1), f"restart/{kubelet.name}")
+    mirrors = kubelet.mirrors(registry, node)
     kubelet.run(mirrors.start)
 
     def served_after_restart() -> float:
@@ -201,5 +182,5 @@ def test_mirrors_survive_restarts(kubelet: Kubelet, stores: dict[str, PublishedR
     kubelet.stop()
     kubelet.run(mirrors.close)
     kubelet.start()
-    kubelet.run(kubelet.mirrors(store.registry, node).start)
+    kubelet.run(kubelet.mirrors(registry, node).start)
     assert served_after_restart() > 0

@@ -38,10 +38,15 @@ class Sent:
 
 @dataclass(frozen=True)
 class Registry:
-    """A running registry."""
+    """A running registry, with its files in `folder`."""
 
     port: int
     program: Program
+    folder: Path
+
+    @property
+    def storage(self) -> Path:
+        return self.folder / "data"
 
     @property
     def netloc(self) -> str:
@@ -56,6 +61,10 @@ class Registry:
         lines = _LINE.finditer(self.program.log.read_text(errors="replace"))
         return [Sent(line["method"], line["target"], int(line["status"]), int(line["count"])) for line in lines]
 
+    def requests_for(self, path: str) -> int:
+        """The number of requests for this path so far."""
+        return sum(urlsplit(line.target).path == path for line in self.log())
+
     def sent_of(self, digest: str) -> int:
         """How many bytes of this blob the registry has sent."""
         return sum(
@@ -67,6 +76,11 @@ class Registry:
     def sent(self, image: OciImage) -> int:
         """How many bytes of the image's blobs the registry has sent so far."""
         return sum(self.sent_of(str(digest)) for digest in image.blobs)
+
+    def publish(self, image: OciImage, repository: str, tag: str = "1") -> str:
+        """Store an image in the registry. Returns its name for pulls."""
+        image.publish(self.storage, repository, tag)
+        return f"{self.netloc}/{repository}:{tag}"
 
     def push_blob(self, repository: str, data: bytes, algorithm: str = "sha256") -> str:
         """Upload a blob in one piece (distribution-spec, Pushing a blob monolithically). Returns its digest."""
@@ -121,4 +135,4 @@ def running_registry(
     written.write_text(json.dumps(config))  # JSON is YAML.
     command: list[str | Path] = [installed("docker-registry", "docker-registry"), "serve", written]
     with listening("docker-registry", command, folder, port, host) as program:
-        yield Registry(port, program)
+        yield Registry(port, program, folder)
