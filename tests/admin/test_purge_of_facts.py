@@ -20,7 +20,7 @@ pytestmark = pytest.mark.system
 
 def contents_in(node: UpgradableNode, repository: Repository) -> set[str]:
     """The manifests and blobs that a repository contains, according to the node's disk."""
-    scope = Name.of_scope(f"{repository.registry}/{repository.name}").identity
+    scope = Name.of_scope(f"reg.test/{repository.name}").identity
     stored = FactFiles(unopened_cache(node.cache_dir)).read()
     return {fact.content for identity, fact in stored if identity == scope and isinstance(fact, Contains)}
 

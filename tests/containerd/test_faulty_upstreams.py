@@ -18,6 +18,7 @@ from tests.containerd.daemon import Containerd
 from tests.containerd.registry import tiny_registry
 from tests.containerd.releases import with_each_release
 from tests.support import long_timeouts
+from tests.support.fake_registry import FakeRegistry, Login
 from tests.support.nodes import Node, running_alone
 from tests.support.oci import OciImage, build_image
 from tests.support.origin import Origin, always, file
@@ -114,17 +115,14 @@ def publish(origin: Origin, seed: str, faults: Mapping[str, Fault]) -> tuple[str
     """
     repository = f"traps/{Digest.of(seed.encode()).hex[:12]}"
     image = build_image(seed=seed, layers=2, layer_size=2 * CHUNK_BYTES + 5)
-
-    def add(kind: str, place: str, digest: Digest) -> None:
-        data, fault = image.blobs[digest], faults.get(kind)
-        headers = {"Content_Type": image.media_types[digest], "Docker_Content_Digest": str(digest)}
-        origin.at(f"/v2/{repository}/{place}", file(data, **headers) if fault is None else fault(data))
-
-    add("tag", "manifests/v1", image.target)
-    for digest in (image.target, image.manifest):
-        add("manifest", f"manifests/{digest}", digest)
-    for digest in (image.config, *image.layers):
-        add("blob", f"blobs/{digest}", digest)
+    FakeRegistry(origin, login=Login.NONE).push(repository, image)
+    places = {"manifests/v1": ("tag", image.blobs[image.target])}
+    places |= {
+        path: ("blob" if path.startswith("blobs/") else "manifest", one.data) for path, one in image.parts.items()
+    }
+    for path, (kind, data) in places.items():
+        if kind in faults:
+            origin.at(f"/v2/{repository}/{path}", faults[kind](data))
     return repository, image
 
 

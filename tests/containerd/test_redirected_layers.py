@@ -6,6 +6,7 @@ import pytest
 
 from tests.containerd.daemon import Containerd
 from tests.containerd.releases import with_each_release
+from tests.support.fake_registry import FakeRegistry, Login
 from tests.support.nodes import running_alone
 from tests.support.oci import build_image
 from tests.support.origin import Origin, always, file
@@ -23,10 +24,7 @@ def test_layer_that_only_containerd_has_verified_is_served_for_its_url(
     containerd, image = running_containerd, build_image(seed=tmp_path.name, layers=1, layer_size=4 * CHUNK_BYTES)
     (layer,) = image.layers
     name = f"{origin.netloc}/team/app@{image.target}"
-    for digest in (image.target, image.manifest):
-        headers = {"Content_Type": image.media_types[digest], "Docker_Content_Digest": str(digest)}
-        origin.at(f"/v2/team/app/manifests/{digest}", file(image.blobs[digest], **headers))
-    origin.blob(image.blobs[image.config])
+    FakeRegistry(origin, login=Login.NONE).push("team/app", image)
     options = "--hosts", origin.url, "--hosts-dir", str(tmp_path / "hosts"), "--chunk-size", str(CHUNK_BYTES)
     shared = "--containerd-socket", str(containerd.socket), "--containerd-content-dir", str(containerd.content_dir)
     with Origin.running() as store, running_alone(tmp_path, *options, *shared) as node:

@@ -7,7 +7,7 @@ import pytest
 from tests.support import made
 from tests.support.nodes import Node
 from tests.support.oci import MANIFEST
-from tests.support.origin import Origin, always, file
+from tests.support.origin import Origin, always, file, manifest_file
 from tests.support.wire import Reply
 from tests.upstream.conversation import Asked, Wire, response
 
@@ -134,7 +134,7 @@ def test_cached_tag_requires_own_credential(node: Node, origin: Origin) -> None:
 
     async def script(asked: Asked, wire: Wire) -> None:
         if asked.authorization in (PODS, "Bearer another-pods"):
-            await file(manifest, Content_Type=MANIFEST, Docker_Content_Digest=digest)(asked, wire)
+            await manifest_file(manifest)(asked, wire)
         else:
             await wire.send(response(401, WWW_Authenticate=challenge(origin)))
 
@@ -158,8 +158,7 @@ def test_cached_tag_is_refused_for_unreadable_credential(node: Node, origin: Ori
 
     async def script(asked: Asked, wire: Wire) -> None:
         if asked.authorization == PODS:
-            headers = {"Content_Type": MANIFEST, "Docker_Content_Digest": made.digest_of(manifest)}
-            await file(manifest, **headers)(asked, wire)
+            await manifest_file(manifest)(asked, wire)
         else:
             await wire.send(response(status))
 

@@ -15,7 +15,7 @@ from tests.support.commands import completed
 from tests.support.forked import forked_peerd
 from tests.support.nodes import PATIENT, Node
 from tests.support.oci import CONFIG, INDEX, LAYER, MANIFEST, descriptor, document
-from tests.support.origin import Origin, always, file
+from tests.support.origin import Origin, always, file, manifest_file
 from tests.support.registry import Registry
 from tests.upstream.conversation import Asked, Script, Wire, response
 
@@ -56,7 +56,7 @@ def test_wrong_upstream_of_one_node_does_not_affect_others(
         older = PAGE if wrong == "a login page" else manifest_of(f"old {tag}")
         media_type = "text/html" if older is PAGE else MANIFEST
         for place, data, kind in ((origin, image, MANIFEST), (other_origin, older, media_type)):
-            script = file(data, Content_Type=kind, Docker_Content_Digest=made.digest_of(data))
+            script = manifest_file(data, kind)
             for reference in (tag, made.digest_of(data)):
                 place.at(f"{repository}/{reference}", script)
     for node in nodes:  # Ask the first node first, so that the others know its result.
@@ -189,7 +189,7 @@ def served_bytes(node: Node) -> tuple[float, float]:
 def test_busy_registry_gets_no_second_request_by_tag(nodes: list[Node], origin: Origin) -> None:
     data = manifest_of("busy")
     by_tag, by_digest = (f"/v2/busy/manifests/{reference}" for reference in ("v1", made.digest_of(data)))
-    origin.at(by_tag, file(data, Content_Type=MANIFEST, Docker_Content_Digest=made.digest_of(data)))
+    origin.at(by_tag, manifest_file(data))
     origin.at(by_digest, always(response(503, Retry_After="60")))
     assert nodes[1].ask(f"{by_tag}?ns=reg.test", method="HEAD").status >= 400
     assert origin.asked_for(by_digest)

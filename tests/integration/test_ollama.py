@@ -5,20 +5,20 @@ import os
 import subprocess
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from pathlib import Path
 
 import pytest
 
 from tests.support.commands import completed
 from tests.support.conda_programs import conda_folder
+from tests.support.fake_registry import FakeRegistry, Login
 from tests.support.made import content, digest_of
 from tests.support.nodes import PATIENT, Node, running_alone, running_nodes, wait_until_agreed
-from tests.support.oci import document
-from tests.support.origin import Origin, always, file
+from tests.support.oci import Part, descriptor, document
+from tests.support.origin import Origin, file
 from tests.support.ports import free_port
 from tests.support.program import listening
-from tests.upstream.conversation import Asked, Wire, part, response
 
 pytestmark = pytest.mark.system
 
@@ -30,37 +30,20 @@ IN_TWO_RANGES = 101_000_000
 """Ollama reads ranges of 100 MB in parallel."""
 
 
-@dataclass
-class ModelRegistry:
-    """Serves manifests only by tag, as text and without their digest, and redirects blobs to a store."""
-
-    api: Origin
-    store: Origin
-    sent: dict[str, int] = field(default_factory=dict)
-
-    def publish(self, repository: str, tag: str, media_type: str, size: int) -> dict[str, bytes]:
-        """Publish a model; returns its blobs by digest."""
-        weights = content(repository, size)
-        config = json.dumps({"model_format": "gguf", "model_family": repository}).encode()
-        manifest = document(
-            "application/vnd.docker.distribution.manifest.v2+json",
-            config=self._blob(repository, config, "application/vnd.docker.container.image.v1+json"),
-            layers=[self._blob(repository, weights, media_type)],
-        )
-        self.api.at(f"/v2/{repository}/manifests/{tag}", file(manifest, Content_Type="text/plain; charset=utf-8"))
-        return {digest_of(data): data for data in (config, weights)}
-
-    def _blob(self, repository: str, data: bytes, media_type: str) -> dict[str, object]:
-        digest = digest_of(data)
-
-        async def send(asked: Asked, wire: Wire) -> None:
-            answer = part(data, asked)
-            self.sent[digest] = self.sent.get(digest, 0) + len(answer) - answer.index(b"\r\n\r\n") - 4
-            await wire.send(answer)
-
-        stored = self.store.at(f"/{digest}/data", send)
-        self.api.at(f"/v2/{repository}/blobs/{digest}", always(response(307, Location=f"{stored}?Signature=abc")))
-        return {"mediaType": media_type, "digest": digest, "size": len(data)}
+def publish(registry: FakeRegistry, repository: str, tag: str, media_type: str, size: int) -> dict[str, bytes]:
+    """Publish a model; returns its blobs by digest. The manifest is served only by tag, as text, without its digest."""
+    description = json.dumps({"model_format": "gguf", "model_family": repository}).encode()
+    config = Part("application/vnd.docker.container.image.v1+json", description)
+    weights = Part(media_type, content(repository, size))
+    manifest = document(
+        "application/vnd.docker.distribution.manifest.v2+json",
+        config=descriptor(config.media_type, config.data),
+        layers=[descriptor(weights.media_type, weights.data)],
+    )
+    registry.origin.at(f"/v2/{repository}/manifests/{tag}", file(manifest, Content_Type="text/plain; charset=utf-8"))
+    for blob in (config, weights):
+        registry.put(repository, blob.path, blob)
+    return {digest_of(blob.data): blob.data for blob in (config, weights)}
 
 
 @dataclass(frozen=True)
@@ -97,24 +80,25 @@ def ollamas(new_folder: Callable[[], Path]) -> Iterator[list[Ollama]]:
 
 
 @pytest.fixture(scope="module")
-def registries() -> Iterator[dict[str, ModelRegistry]]:
+def registries() -> Iterator[dict[str, FakeRegistry]]:
     with Origin.running() as ollama, Origin.running() as hf, Origin.running() as store:
-        yield {"registry.ollama.ai": ModelRegistry(ollama, store), "hf.co": ModelRegistry(hf, store)}
+        origins = {"registry.ollama.ai": ollama, "hf.co": hf}
+        yield {name: FakeRegistry(origin, name, Login.NONE, store=store) for name, origin in origins.items()}
 
 
-def options_for(registries: dict[str, ModelRegistry]) -> list[str]:
-    options = [word for name, one in registries.items() for word in ("--registry", f"{name}={one.api.url}")]
+def options_for(registries: dict[str, FakeRegistry]) -> list[str]:
+    options = [word for one in registries.values() for word in one.options]
     return [*options, "--upstream-allow", registries["hf.co"].store.netloc]
 
 
 @pytest.fixture(scope="module")
-def nodes(new_folder: Callable[[], Path], registries: dict[str, ModelRegistry]) -> Iterator[list[Node]]:
+def nodes(new_folder: Callable[[], Path], registries: dict[str, FakeRegistry]) -> Iterator[list[Node]]:
     with running_nodes(new_folder(), 2, *options_for(registries)) as nodes:
         yield nodes
 
 
 @pytest.fixture(scope="module")
-def patient_nodes(new_folder: Callable[[], Path], registries: dict[str, ModelRegistry]) -> Iterator[list[Node]]:
+def patient_nodes(new_folder: Callable[[], Path], registries: dict[str, FakeRegistry]) -> Iterator[list[Node]]:
     with running_nodes(new_folder(), 2, *options_for(registries), *PATIENT) as nodes:
         yield nodes
 
@@ -131,7 +115,7 @@ def test_two_nodes_pull_one_copy(
     *,
     ollamas: list[Ollama],
     patient_nodes: list[Node],
-    registries: dict[str, ModelRegistry],
+    registries: dict[str, FakeRegistry],
     registry: str,
     repository: str,
     name: str,
@@ -139,22 +123,21 @@ def test_two_nodes_pull_one_copy(
     size: int,
 ) -> None:
     upstream = registries[registry]
-    blobs = upstream.publish(repository, "Q4_K_M", media_type, size)
+    blobs = publish(upstream, repository, "Q4_K_M", media_type, size)
     for ollama, node in zip(ollamas, patient_nodes, strict=True):
         pulled = ollama.pull(f"{node.netloc}/{name}:Q4_K_M")
         assert pulled.returncode == 0, pulled.stderr[-500:]
         assert ollama.has(blobs)
         wait_until_agreed(patient_nodes)
     for digest, data in blobs.items():
-        assert (
-            0 <= upstream.sent[digest] - len(data) <= len(patient_nodes)
-        )  # A node may ask for one byte, to learn the size.
+        # A node may ask for one byte, to learn the size.
+        assert 0 <= upstream.sent_of(digest) - len(data) <= len(patient_nodes)
 
 
 def test_default_registry_replaces_ollamas(
-    new_folder: Callable[[], Path], ollamas: list[Ollama], registries: dict[str, ModelRegistry]
+    new_folder: Callable[[], Path], ollamas: list[Ollama], registries: dict[str, FakeRegistry]
 ) -> None:
-    blobs = registries["hf.co"].publish("Org/Other", "latest", GGUF, 1000)
+    blobs = publish(registries["hf.co"], "Org/Other", "latest", GGUF, 1000)
     with running_alone(new_folder(), *options_for(registries), "--default-registry", "hf.co") as node:
         assert ollamas[0].pull(f"{node.netloc}/Org/Other").returncode == 0
     assert ollamas[0].has(blobs)
@@ -166,8 +149,8 @@ def test_unknown_model_fails(ollamas: list[Ollama], nodes: list[Node]) -> None:
     assert "file does not exist" in pulled.stderr
 
 
-def test_only_ollama_gets_a_location(nodes: list[Node], registries: dict[str, ModelRegistry]) -> None:
-    digest, _ = registries["hf.co"].publish("Org/Shared", "latest", GGUF, 1000)
+def test_only_ollama_gets_a_location(nodes: list[Node], registries: dict[str, FakeRegistry]) -> None:
+    digest, _ = publish(registries["hf.co"], "Org/Shared", "latest", GGUF, 1000)
     target = f"/v2/Org/Shared/blobs/{digest}?ns=hf.co"
     for agent, location in 2 * [("curl/8.0", None), ("ollama/0.24.0", target)]:
         reply = nodes[0].ask(target, headers={"User-Agent": agent})

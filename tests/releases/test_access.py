@@ -127,7 +127,7 @@ def test_own_access_and_own_refusal_outlast_a_new_password(tmp_path: Path, origi
     granted, refused = (Repository(origin, name, {basic("node", "monday")}) for name in ("granted", "refused"))
     with running_releases(tmp_path, [WITH_RECORDS], *options_for(origin), *log_in(tmp_path, "monday")) as (node,):
         assert granted.parts_for(node) == refused.parts_for(node) == ALL_PARTS
-        refused.readers = set()
+        refused.allow(set())
         wait_until_refused(node, lambda: refused.gets(node, "layer"))
         granted.trouble = refused.trouble = OUTAGE
         log_in(tmp_path, "tuesday")
@@ -140,7 +140,8 @@ def test_own_access_and_own_refusal_outlast_a_new_password(tmp_path: Path, origi
 def test_deletion_ends_a_401_but_no_refusal_by_404(tmp_path: Path, origin: Origin) -> None:
     """The keeper has another password, with which it shows that the 404 was a refusal."""
     revoked = basic("node", "revoked")
-    hidden, plain = (Repository(origin, name, {revoked, basic("node", "valid")}) for name in ("hidden", "plain"))
+    readers = {revoked, basic("node", "valid")}
+    hidden, plain = (Repository(origin, name, readers) for name in ("hidden", "plain"))
     entries = [{"image": one.image, "node-selector": {"holds": "yes"}} for one in (hidden, plain)]
     options = [*write_list(tmp_path / "peerd.yaml", entries), *QUICK, *options_for(origin)]
     each = [log_in(tmp_path / "revoked", "revoked"), [*log_in(tmp_path / "valid", "valid"), "--node-label=holds=yes"]]
@@ -154,7 +155,7 @@ def test_deletion_ends_a_401_but_no_refusal_by_404(tmp_path: Path, origin: Origi
         node.upgrade()
         wait_until_joined([node, keeper])
         for repository in (hidden, plain):
-            repository.refusals = dict.fromkeys(repository.readers, NOT_FOUND)
+            repository.refusals = dict.fromkeys(readers, NOT_FOUND)
         node.program.wait_until(lambda: all(one["only_in_cluster"] for one in goals(keeper).values()), "deleted")
 
         node.program.wait_until(lambda: plain.parts_for(node) == ALL_PARTS, "serving the deleted image")

@@ -45,7 +45,7 @@ class Upstreams:
         self.references = {"image": [self._public.image, self._private.image], "url": [self._url], "model": [MODEL]}
 
     def allow(self, *users: str) -> None:
-        self._private.readers = set(map(basic, users))
+        self._private.allow(set(map(basic, users)))
         self._model.tokens = frozenset(users)
 
     def fail(self) -> None:

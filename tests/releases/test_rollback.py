@@ -146,7 +146,8 @@ def test_closed_repository_and_deleted_tag_survive_a_rollback(tmp_path: Path, or
     with running_releases(tmp_path, [THIS_TREE], *options) as (node,):
         wait(node, kept.image)
         assert withdrawn.parts_for(node) == ALL_PARTS
-        kept.readers, withdrawn.trouble = set(), NOT_FOUND
+        kept.allow(set())
+        withdrawn.trouble = NOT_FOUND
         node.program.wait_until(lambda: not withdrawn.gets(node, "tag"), "passing the 404 on")
         assert kept.parts_for(node) == ALL_PARTS
         kept.trouble = withdrawn.trouble = OUTAGE

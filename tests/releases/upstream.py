@@ -1,80 +1,71 @@
-"""A registry whose answer to each credential a test can change."""
-
-from dataclasses import dataclass, field
+"""A repository whose response to each password a test can change, and what the clients of a node get of it."""
 
 from tests.access.world import basic
+from tests.support.fake_registry import PASSWORD_CHALLENGE, FakeRegistry, Login
 from tests.support.made import content, digest_of
 from tests.support.nodes import Node
-from tests.support.oci import CONFIG, LAYER, MANIFEST, descriptor, document
-from tests.support.origin import Origin, file
-from tests.upstream.conversation import Asked, Wire, part, response
+from tests.support.oci import CONFIG, LAYER, MANIFEST, Part, descriptor, document
+from tests.support.origin import Origin
+from tests.upstream.conversation import Asked, response
 
-UNAUTHORIZED = response(401, WWW_Authenticate='Basic realm="tests"')
+UNAUTHORIZED = response(401, WWW_Authenticate=PASSWORD_CHALLENGE)
 NOT_FOUND = response(404, Content_Type="application/json")
 OUTAGE = response(500)
 
 ALICE, BOB = basic("alice"), basic("bob")
 
 
-@dataclass
 class Repository:
-    """A repository with one image, whose tag is 1.
+    """A repository of reg.test with one image, whose tag is 1. Without `readers`, it is public.
 
     Attributes:
-        readers: the credentials that may read it; None if it is public.
         refusals: the responses to some credentials, instead of the content.
         trouble: the response to all requests, instead of any other.
-        copies: how many times it has sent the layer.
     """
 
-    origin: Origin
-    name: str
-    readers: set[str] | None = None
-    registry: str = "reg.test"
-    refusals: dict[str, bytes] = field(default_factory=dict)
-    trouble: bytes | None = None
-    layer_size: int = 20_000
-    copies: float = 0.0
+    def __init__(self, origin: Origin, name: str, readers: set[str] | None = None, *, layer_size: int = 20_000) -> None:
+        self.name = name
+        self.image = f"reg.test/{name}:1"
+        self.layer = content(f"{name} layer", layer_size)
+        self.refusals: dict[str, bytes] = {}
+        self.trouble: bytes | None = None
+        self._registry = FakeRegistry(origin, login=Login.PASSWORD, intercept=self._instead_of_content)
+        self.allow(readers)
 
-    def __post_init__(self) -> None:
-        config, layer = content(f"{self.name} config", 1000), content(f"{self.name} layer", self.layer_size)
-        manifest = document(config=descriptor(CONFIG, config), layers=[descriptor(LAYER, layer)])
-        self.image = f"{self.registry}/{self.name}:1"
-        self.layer = layer
-        self.size = len(manifest) + len(config) + len(layer)
-        self._paths = {
-            "tag": f"/v2/{self.name}/manifests/1",
-            "manifest": f"/v2/{self.name}/manifests/{digest_of(manifest)}",
-            "config": f"/v2/{self.name}/blobs/{digest_of(config)}",
-            "layer": f"/v2/{self.name}/blobs/{digest_of(layer)}",
+        config = content(f"{name} config", 1000)
+        manifest = document(config=descriptor(CONFIG, config), layers=[descriptor(LAYER, self.layer)])
+        self.size = len(manifest) + len(config) + len(self.layer)
+        parts = {"manifest": Part(MANIFEST, manifest), "config": Part(CONFIG, config), "layer": Part(LAYER, self.layer)}
+        self._parts = {"tag": ("manifests/1", parts["manifest"])} | {
+            kind: (one.path, one) for kind, one in parts.items()
         }
-        self._data = dict(zip(self._paths.values(), (manifest, manifest, config, layer), strict=True))
-        for path in self._data:
-            self.origin.at(path, self._answer)
+        for path, one in self._parts.values():
+            self._registry.put(name, path, one)
+
+    @property
+    def copies(self) -> float:
+        """How many times the registry has sent the layer."""
+        return self._registry.sent_of(digest_of(self.layer)) / len(self.layer)
+
+    def allow(self, readers: set[str] | None) -> None:
+        """Let only these credentials read the image from now on, or all clients if `readers` is None."""
+        self._registry.rights = {reader: {self.name} for reader in readers or ()}
+        self._registry.public = {self.name} if readers is None else set()
 
     def gets(self, node: Node, name: str, credential: str | None = None) -> bool:
         """Whether a client of a node gets the `tag`, the `manifest`, the `config` or the `layer`."""
-        path = self._paths[name]
-        reply = node.ask(f"{path}?ns={self.registry}", headers={"Authorization": credential} if credential else {})
-        assert (reply.status == 200) == (reply.body == self._data[path]), reply
+        path, expected = self._parts[name]
+        headers = {"Authorization": credential} if credential else {}
+        reply = node.ask(f"/v2/{self.name}/{path}?ns=reg.test", headers=headers)
+        assert (reply.status == 200) == (reply.body == expected.data), reply
         return reply.status == 200
 
     def parts_for(self, node: Node, credential: str | None = None) -> set[str]:
         """The parts that a client of a node gets."""
-        return {name for name in self._paths if self.gets(node, name, credential)}
+        return {name for name in self._parts if self.gets(node, name, credential)}
 
-    async def _answer(self, asked: Asked, wire: Wire) -> None:
-        if (answer := self.trouble or self.refusals.get(asked.authorization or "")) is not None:
-            head, end, _ = answer.partition(b"\r\n\r\n")
-            await wire.send(head + end if asked.method == "HEAD" else answer)
-        elif self.readers is not None and asked.authorization not in self.readers:
-            await wire.send(UNAUTHORIZED)
-        else:
-            data = self._data[asked.target]
-            if data is self.layer and asked.method == "GET":
-                self.copies += len(part(data, asked).partition(b"\r\n\r\n")[2]) / len(data)
-            media_type = MANIFEST if "/manifests/" in asked.target else "application/octet-stream"
-            await file(data, Content_Type=media_type, Docker_Content_Digest=digest_of(data))(asked, wire)
+    def _instead_of_content(self, asked: Asked) -> bytes | None:
+        return self.trouble or self.refusals.get(asked.authorization or "")
 
 
 ALL_PARTS = {"tag", "manifest", "config", "layer"}

@@ -33,6 +33,24 @@ def document(media_type: str = MANIFEST, **fields: object) -> bytes:
     return json.dumps({"schemaVersion": 2, "mediaType": media_type, **fields}).encode()
 
 
+@dataclass(frozen=True)
+class Part:
+    """A manifest, an index or a blob."""
+
+    media_type: str
+    data: bytes
+
+    @property
+    def path(self) -> str:
+        """Its path by digest, below a repository."""
+        kind = "manifests" if self.media_type in (MANIFEST, INDEX) else "blobs"
+        return f"{kind}/{made.digest_of(self.data)}"
+
+
+def by_path(*parts: Part) -> dict[str, Part]:
+    return {one.path: one for one in parts}
+
+
 @dataclass
 class OciImage:
     """An image for this machine's platform, in an index that also names another platform.
@@ -56,6 +74,11 @@ class OciImage:
     @property
     def digests(self) -> set[Digest]:
         return set(self.blobs)
+
+    @property
+    def parts(self) -> dict[str, Part]:
+        """The target, and then all other blobs, by their paths."""
+        return by_path(*(Part(self.media_types[digest], self.blobs[digest]) for digest in (self.target, *self.blobs)))
 
     def save(self, path: Path, *names: str) -> Path:
         """Write an archive in which the image has all of these names."""

@@ -47,9 +47,8 @@ class Origin:
     def manifest(self, repository: str, data: bytes, *tags: str) -> Descriptor:
         """Serve a manifest as a registry does, by its digest and by these tags."""
         described = descriptor(MANIFEST, data)
-        script = file(data, Content_Type=MANIFEST, Docker_Content_Digest=described["digest"])
         for reference in (described["digest"], *tags):
-            self.at(f"/v2/{repository}/manifests/{reference}", script)
+            self.at(f"/v2/{repository}/manifests/{reference}", manifest_file(data))
         return described
 
     @property
@@ -108,6 +107,11 @@ def file(data: bytes, **headers: str) -> Script:
             await wire.send(part(data, asked, **headers))
 
     return script
+
+
+def manifest_file(data: bytes, media_type: str = MANIFEST) -> Script:
+    """A script that serves a manifest or an index with the headers of a registry."""
+    return file(data, Content_Type=media_type, Docker_Content_Digest=digest_of(data))
 
 
 def always(answer: bytes) -> Script:

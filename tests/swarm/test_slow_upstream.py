@@ -10,7 +10,7 @@ from app.content.digest import Digest
 from app.swarm.client.peer_client import CALL_SECONDS
 from tests.conftest import Cluster
 from tests.support.nodes import PATIENT
-from tests.support.origin import Origin, file
+from tests.support.origin import Origin, manifest_file
 from tests.upstream.conversation import Asked, Wire
 
 TYPE = "application/vnd.oci.image.manifest.v1+json"
@@ -21,7 +21,7 @@ UPSTREAM_SECONDS = CALL_SECONDS + 0.5
 
 async def manifest(asked: Asked, wire: Wire) -> None:
     await asyncio.sleep(UPSTREAM_SECONDS)
-    await file(MANIFEST, Content_Type=TYPE, Docker_Content_Digest=str(Digest.of(MANIFEST)))(asked, wire)
+    await manifest_file(MANIFEST)(asked, wire)
 
 
 @pytest.mark.system
