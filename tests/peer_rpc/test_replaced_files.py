@@ -22,7 +22,6 @@ async def test_response_does_not_wait_for_a_failed_announcement(caplog: pytest.L
     threads.shutdown()  # Requests to other nodes now fail at once.
     async with Tasks() as tasks:
         gossip = Gossip(nodes)
-        gossip.holders = lambda _key: nodes[1:]
         await tell_replaced(gossip, OtherNodes(gossip, client), tasks, Name("a" * 64), ContentKey("url:test"))
         assert asyncio.get_running_loop().time() == 0
     assert "announce that url:test was replaced failed" in caplog.text

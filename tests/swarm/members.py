@@ -56,23 +56,29 @@ def get_chunk(client: PeerClient, member: Member, chunk: ByteRange, sink: Buffer
 
 
 class Gossip:
-    """All nodes are alive, and this one is the first. `advertised` has the holders of each key.
+    """The first of `nodes` is this one. `advertised` has the holders of each key; without it, `others` have everything.
 
-    By default, all other nodes have everything.
+    Attributes:
+        others: the other live nodes.
+        left: the nodes that have left, which gossip knows for a while.
     """
 
     def __init__(self, nodes: list[Member], advertised: Mapping[str, list[Member]] | None = None) -> None:
-        self.me, *self._others = nodes
-        self._holders = None if advertised is None else {key_hash(key): some for key, some in advertised.items()}
+        self.me, *self.others = nodes
+        self.left: list[Member] = []
+        self.advertised = advertised
 
-    def members(self) -> list[tuple[Member, MemberState, key_hash]]:
-        return [(one, MemberState.ALIVE) for one in (self.me, *self._others)]
+    def members(self) -> list[tuple[Member, MemberState]]:
+        alive = [(one, MemberState.ALIVE) for one in (self.me, *self.others)]
+        return alive + [(one, MemberState.LEFT) for one in self.left]
 
     def holders(self, key: int) -> list[Member]:
-        return self._others if self._holders is None else self._holders.get(key, [])
+        if self.advertised is None:
+            return self.others
+        return next((holders for text, holders in self.advertised.items() if key_hash(text) == key), [])
 
     def follow_holders(self, _on_change: object) -> None:
-        """The holders never change."""
+        """No change is reported."""
 
     def member(self, name: str) -> Member | None:
-        return next((one for one in (self.me, *self._others) if one.name == name), None)
+        return next((one for one in (self.me, *self.others, *self.left) if one.name == name), None)

@@ -17,34 +17,14 @@ from app.swarm.policy.bitfields import Bitfields
 from app.swarm.policy.leases import Leases
 from app.swarm.policy.ranking import Ranking
 from app.swarm.swarm import Swarm
-from peerd_gossip import Member, MemberState
 from tests.support.clock import Clock
-from tests.swarm.members import members
+from tests.swarm.members import Gossip, members
 
 CHUNK_SIZE = 1 << 20
 SIZE = 8 * CHUNK_SIZE
 CONTENT = Content(
     ContentKey("url:test"), None, SIZE, Stat(SIZE, None), FileAtUrl("http://upstream.test/x", requester=Requester.NODE)
 )
-
-
-class Gossip:
-    """The live nodes, none of which advertises anything, and for a while those that have left."""
-
-    def __init__(self, me: Member) -> None:
-        self.me = me
-        self.others: list[Member] = []
-        self.left: list[Member] = []
-
-    def members(self) -> list[tuple[Member, MemberState]]:
-        alive = [(one, MemberState.ALIVE) for one in (self.me, *self.others)]
-        return alive + [(one, MemberState.LEFT) for one in self.left]
-
-    def holders(self, _key: int) -> list[Member]:
-        return []
-
-    def member(self, name: str) -> Member | None:
-        return next((one for one in (self.me, *self.others, *self.left) if one.name == name), None)
 
 
 class Upstream:
@@ -67,7 +47,7 @@ class SwarmSetup:
 
     def __init__(self, executor: ThreadPoolExecutor) -> None:
         self.nodes = members(4)
-        self.gossip, self.upstream = Gossip(self.nodes[0]), Upstream()
+        self.gossip, self.upstream = Gossip(self.nodes[:1], advertised={}), Upstream()
         self.ranking, self.bitfields = Ranking(Clock(), random.Random(1)), Bitfields(random.Random(1))
         metrics = Metrics("node-0")
         self.peers = Peers(

@@ -19,29 +19,26 @@ from tests.swarm.one_node import CONTENT, SIZE, SwarmSetup
 
 
 @pytest.mark.parametrize("key_of", [ContentKey.of_unverified, ContentKey.of_private])
-def test_holder_is_asked_for_the_key_with_the_host(
-    monkeypatch: pytest.MonkeyPatch, key_of: Callable[[Digest, str], ContentKey]
-) -> None:
+def test_holder_is_asked_for_the_key_with_the_host(key_of: Callable[[Digest, str], ContentKey]) -> None:
     """The bare digest would find neither private nor unverified content."""
     digest = Digest.of(b"{}")
     content = Content(key_of(digest, "hub.test"), digest, 2, Stat(2, None), None)
     with ThreadPoolExecutor(1) as executor:
         setup = SwarmSetup(executor)
         setup.gossip.others = [setup.nodes[1]]
-        monkeypatch.setattr(setup.gossip, "holders", lambda _key: setup.gossip.others)
+        setup.gossip.advertised = None
         assert {candidate.request.key for candidate in setup.swarm.candidates(content, 0, Demand(awaited=True))} == {
             content.key
         }
 
 
 @pytest.mark.parametrize("holder", [1, 2, 3])
-def test_nodes_whose_bit_fields_lack_the_chunk_are_asked_last(monkeypatch: pytest.MonkeyPatch, holder: int) -> None:
+def test_nodes_whose_bit_fields_lack_the_chunk_are_asked_last(holder: int) -> None:
     """The filters of all nodes match the whole blob."""
     with ThreadPoolExecutor(1) as executor:
         setup = SwarmSetup(executor)
         setup.gossip.others = setup.nodes[1:]
-        whole = key_hash(advertised.whole(CONTENT.key))
-        monkeypatch.setattr(setup.gossip, "holders", lambda key: setup.gossip.others if key == whole else [])
+        setup.gossip.advertised = {advertised.whole(CONTENT.key): setup.gossip.others}
         for node in setup.gossip.others:
             if node != setup.nodes[holder]:
                 setup.bitfields.learn(CONTENT.key.text, node.name, 0b10)

@@ -9,7 +9,6 @@ import pytest
 from app.cache import advertised
 from app.content.source import Demand
 from app.swarm.client import MemberCandidate
-from peerd_gossip import key_hash
 from tests.swarm.one_node import CONTENT, SwarmSetup
 
 FOLLOWED = replace(CONTENT, location=None, is_following=True)
@@ -35,11 +34,9 @@ def test_follower_sends_no_bit_field_that_would_make_it_part_of_a_crowd(setup: S
 
 
 @pytest.mark.parametrize("key", [advertised.partial(CONTENT.key, 0), advertised.whole(CONTENT.key)])
-def test_follower_asks_a_node_that_has_earlier_reported_to_lack_the_chunk(
-    setup: SwarmSetup, key: str, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_follower_asks_a_node_that_has_earlier_reported_to_lack_the_chunk(setup: SwarmSetup, key: str) -> None:
     for node in setup.gossip.others:
         setup.bitfields.learn(CONTENT.key.text, node.name, 0b01)
-    monkeypatch.setattr(setup.gossip, "holders", lambda hashed: setup.gossip.others if hashed == key_hash(key) else [])
+    setup.gossip.advertised = {key: setup.gossip.others}
     asked = {candidate.name for candidate in setup.swarm.candidates(FOLLOWED, 1, Demand(awaited=True))}
     assert asked == {node.name for node in setup.gossip.others}

@@ -22,7 +22,7 @@ def test_peer_with_the_whole_blob(zone: str, bits: int | None, is_advertised: bo
     with ThreadPoolExecutor(1) as executor:
         setup = SwarmSetup(executor)
         setup.gossip.others = [member("peer", zone)]
-        setup.gossip.holders = lambda _key: setup.gossip.others if is_advertised else []
+        setup.gossip.advertised = None if is_advertised else {}
         if bits is not None:
             setup.bitfields.learn(CONTENT.key.text, "peer", bits)
         assert setup.swarm.is_whole_nearby(CONTENT) is expected
