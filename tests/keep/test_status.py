@@ -6,30 +6,18 @@ from pathlib import Path
 import pytest
 
 from app.access.background.readiness import ClientGroup, Servable, Unservable
-from app.access.records.store import FactStore
-from app.cache.advertised import NO_LISTENER
-from app.cache.layout import Meta
-from app.cache.small_content import store
-from app.content.key import ContentKey
-from app.content.reference import parse_reference
 from app.keep.formats import KeptCopy
-from app.keep.goal import Goal, GoalProgress
+from app.keep.goal import GoalProgress
 from app.keep.keep_list.entries import ListEntry
-from app.keep.keep_list.kept_list import KeptList
 from app.keep.keeper_versions import KeeperVersions
-from app.keep.kept_copies import KeptCopies
 from app.keep.status import StatusReporter
 from app.keep.status_rows import row_of
-from app.peer_rpc.advertisements import Advertisements
 from app.peer_rpc.calls import GOALS
 from app.peer_rpc.documents import GoalReport, GoalState
-from tests.cache.unopened import unopened_cache
+from tests.keep.one_copy import COPY, GOAL, OneCopy
 from tests.peer_rpc.peers import AskingNode, fail, served_by
 from tests.swarm.members import Gossip, members
 
-GOAL = Goal(parse_reference("https://files.test/a"))
-ENTRIES = [ListEntry(GOAL)]
-COPY = KeptCopy("url:1", 0.0, {"url:1": 1})
 READY = GoalProgress(GOAL, "ready", access=Servable(ClientGroup.EVERYBODY), is_checked=True)
 
 
@@ -49,22 +37,12 @@ class Keeper:
     def __init__(
         self, folder: Path, kept_copy: KeptCopy = COPY, progress: GoalProgress = READY, peer: Keeper | None = None
     ) -> None:
-        cache = unopened_cache(folder)
-        cache.layout.prepare()
-        for key, size in kept_copy.parts.items():
-            store(cache, Meta(ContentKey(key), size, 4096), bytes(size))
-        copies = KeptCopies(cache, {})
-        copies.put(GOAL.id, kept_copy)
-        copies.save_if_due()
-
         gossip = Gossip(members(2))
+        own = OneCopy(folder, GOAL, kept_copy, gossip)
         others = AskingNode(gossip, served_by([GOALS.served_by(peer.status.respond)]) if peer else fail).others
-        advertisements = Advertisements(gossip.me.name, gossip, NO_LISTENER)
-        self.list = KeptList(advertisements, copies, {}, scope_of=lambda _reference: None, grace_seconds=60)
-        self.list.set_entries(ENTRIES)
+        self.list = own.list
         self.versions = KeeperVersions(self.list, others, upstream=None, manifests=None)
-        facts = FactStore(cache, lambda: ((), ()))
-        self.status = StatusReporter(Loop([progress]), Loop([]), self.versions, others, facts, consent="auto")
+        self.status = StatusReporter(Loop([progress]), Loop([]), self.versions, others, own.facts, consent="auto")
 
     def report(self) -> GoalReport:
         (report,) = self.status.own().goals
@@ -118,4 +96,4 @@ async def test_for_whom_an_entry_is_ready(
         for number, (state, client_group) in enumerate(states)
     ]
     reports = {f"node-{number}": keeper.report() for number, keeper in enumerate(keepers)}
-    assert row_of(GOAL.id, None, ENTRIES, reports, frozenset(), keepers[0].list).ready_for == expected
+    assert row_of(GOAL.id, None, [ListEntry(GOAL)], reports, frozenset(), keepers[0].list).ready_for == expected
