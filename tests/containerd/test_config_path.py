@@ -23,9 +23,10 @@ from app.containerd.mirrors.certificate import MirrorCertificate
 from tests.containerd.daemon import Containerd
 from tests.containerd.kubelet import pull_image
 from tests.containerd.network import Host, network
-from tests.containerd.registry import TinyRegistry, tiny_registry
+from tests.containerd.registry import serving
 from tests.containerd.releases import containerd_1, containerd_2
 from tests.support.oci import OciImage, build_image
+from tests.support.origin import Origin
 
 pytestmark = pytest.mark.system
 
@@ -48,9 +49,9 @@ class Machine:
     second: Path
     certificates: Path
 
-    def pull(self, registry: TinyRegistry) -> None:
+    def pull(self, registry: Origin) -> None:
         """Pull an image as a kubelet does, and remove it."""
-        pull_image(self.containerd.socket, f"{self.host.address}:{registry.port}/test/app:v1")
+        pull_image(self.containerd.socket, f"{registry.netloc}/test/app:v1")
         self.containerd.remove_images()
 
     def peerd(self, *arguments: str) -> Result:
@@ -60,16 +61,12 @@ class Machine:
         return CliRunner().invoke(main, arguments, env={f"PEERD_{name}": str(value) for name, value in options.items()})
 
     @contextmanager
-    def serving(
-        self, image: OciImage | None, address: str, tls: ssl.SSLContext, port: int = 0
-    ) -> Iterator[TinyRegistry]:
+    def serving(self, image: OciImage | None, address: str, tls: ssl.SSLContext, port: int = 0) -> Iterator[Origin]:
         """A registry on this host within this block."""
         with ExitStack() as stack:
-            yield self.host.inside(
-                lambda: stack.enter_context(tiny_registry(image, address=address, tls=tls, port=port))
-            )
+            yield self.host.inside(lambda: stack.enter_context(serving(image, address=address, tls=tls, port=port)))
 
-    def serving_as_peerd(self) -> AbstractContextManager[TinyRegistry]:
+    def serving_as_peerd(self) -> AbstractContextManager[Origin]:
         """An empty registry at peerd's mirror listener, with the key that `peerd hosts install` has created."""
         return self.serving(None, "127.5.0.1", MirrorCertificate(self.first, "127.5.0.1").context(), 61000)
 
@@ -92,7 +89,7 @@ def machine(request: pytest.FixtureRequest, new_folder: Callable[[], Path]) -> I
 
 
 @pytest.fixture
-def private_registry(machine: Machine) -> Iterator[TinyRegistry]:
+def private_registry(machine: Machine) -> Iterator[Origin]:
     """A registry with a certificate from a private CA. It requires a client certificate."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.load_cert_chain(machine.certificates / "client.cert", machine.certificates / "client.key")
@@ -102,9 +99,9 @@ def private_registry(machine: Machine) -> Iterator[TinyRegistry]:
         yield registry
 
 
-def add_registry_folder(root: Path, machine: Machine, registry: TinyRegistry, hosts_toml: str) -> None:
+def add_registry_folder(root: Path, machine: Machine, registry: Origin, hosts_toml: str) -> None:
     """Create the registry's folder in `root`, with certificates by Docker's file names."""
-    folder = root / f"{machine.host.address}:{registry.port}"
+    folder = root / registry.netloc
     shutil.copytree(machine.certificates, folder)
     if hosts_toml:
         (folder / "hosts.toml").write_text(hosts_toml.format(url=registry.url))
@@ -113,11 +110,11 @@ def add_registry_folder(root: Path, machine: Machine, registry: TinyRegistry, ho
 @pytest.mark.parametrize("mirrored", ["the registry", "_default"])
 @pytest.mark.parametrize("hosts_toml", LAYOUTS.values(), ids=LAYOUTS.keys())
 def test_certificates_in_later_folder_are_used(
-    hosts_toml: str, mirrored: str, machine: Machine, private_registry: TinyRegistry
+    hosts_toml: str, mirrored: str, machine: Machine, private_registry: Origin
 ) -> None:
     add_registry_folder(machine.second, machine, private_registry, hosts_toml)
     machine.pull(private_registry)
-    name = "_default" if mirrored == "_default" else f"{machine.host.address}:{private_registry.port}"
+    name = "_default" if mirrored == "_default" else private_registry.netloc
     installed = machine.peerd("hosts", "install", "--hosts", name)
     assert installed.exit_code == 0, installed.output
     with machine.serving_as_peerd() as peerd:
@@ -127,21 +124,21 @@ def test_certificates_in_later_folder_are_used(
     assert list(machine.first.iterdir()) == []
 
 
-def test_certificates_next_to_file_without_hosts_are_used(machine: Machine, private_registry: TinyRegistry) -> None:
+def test_certificates_next_to_file_without_hosts_are_used(machine: Machine, private_registry: Origin) -> None:
     add_registry_folder(machine.first, machine, private_registry, LAYOUTS["hosts.toml without hosts"])
     machine.pull(private_registry)
-    name = f"{machine.host.address}:{private_registry.port}"
+    name = private_registry.netloc
     assert machine.peerd("hosts", "install", "--hosts", name, "--http-addr", "127.0.0.1:9").exit_code == 0
     machine.pull(private_registry)
 
 
 @pytest.mark.parametrize("machine", [containerd_2], ids=["containerd 2"], indirect=True)
-def test_containerd_2_uses_mirror_with_two_folders(machine: Machine, private_registry: TinyRegistry) -> None:
+def test_containerd_2_uses_mirror_with_two_folders(machine: Machine, private_registry: Origin) -> None:
     """Before the installation, containerd reads neither folder, so it also lacks the registry's CA certificate."""
     add_registry_folder(machine.second, machine, private_registry, "")
     with pytest.raises(grpc.RpcError, match="certificate signed by unknown authority"):
         machine.pull(private_registry)
-    machine.peerd("hosts", "install", "--hosts", f"{machine.host.address}:{private_registry.port}")
+    machine.peerd("hosts", "install", "--hosts", private_registry.netloc)
     with machine.serving_as_peerd() as peerd:
         machine.pull(private_registry)
     assert peerd.asked

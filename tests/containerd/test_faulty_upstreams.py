@@ -15,7 +15,7 @@ import pytest
 
 from app.content.digest import Digest
 from tests.containerd.daemon import Containerd
-from tests.containerd.registry import tiny_registry
+from tests.containerd.registry import serving
 from tests.containerd.releases import with_each_release
 from tests.support import long_timeouts
 from tests.support.fake_registry import FakeRegistry, Login
@@ -139,13 +139,13 @@ def count_of(node: Node, status: int) -> float:
 
 def fetch(containerd: Containerd, folder: Path, node: Node, repository: str, image: OciImage) -> list[str]:
     """Pull the image with containerd. Returns the requests that the registry itself received."""
-    with tiny_registry(image) as registry:
+    with serving(image, repository) as registry:
         (folder / "trap.test").mkdir()
         (folder / "trap.test" / "hosts.toml").write_text(f'server = "{registry.url}"\n[host."http://{node.netloc}"]\n')
         options = (*containerd.programs.one_platform, "--hosts-dir", folder)
         containerd.ctr("content", "fetch", *options, f"trap.test/{repository}:v1")
         assert {str(digest) for digest in image.digests} <= containerd.blobs()
-        return registry.asked
+        return registry.lines
 
 
 @pytest.mark.parametrize(("where", "fault"), CASES)

@@ -12,7 +12,6 @@ import pytest
 from app.containerd.mirrors.hosts_toml import Mirror, install
 from tests.access.world import basic
 from tests.containerd.daemon import Containerd
-from tests.containerd.registry import tiny_registry
 from tests.containerd.releases import with_each_release
 from tests.support.fake_registry import FakeRegistry
 from tests.support.nodes import Node, running_alone
@@ -230,10 +229,10 @@ def test_password_reaches_no_token_server_that_only_a_mirror_would_trust(
 ) -> None:
     authority, file = Authority(tmp_path / "authority"), tmp_path / "hosts" / "registry.test" / "hosts.toml"
     file.parent.mkdir(parents=True)
-    with Origin.running(authority.server("localhost")) as tokens, tiny_registry(None) as origin:
+    with Origin.running(authority.server("localhost")) as tokens, Origin.running(refuses_tls=True) as origin:
         tokens.at("/token", always(response(401)))
         # It is the node, the mirror and the registry. All but the mirror name the token server.
-        origin.challenge = f'Bearer realm="{tokens.url}/token"'
+        origin.at("/v2/app/manifests/v1", always(response(401, WWW_Authenticate=f'Bearer realm="{tokens.url}/token"')))
         registry = origin.url.replace("127.0.0.1", "localhost")
         mirror = f'[host."{origin.url}/cache"]\nskip_verify = true\nca = "{authority.ca}"\n'
         for root, is_trusted in (("", False), (f'ca = "{authority.ca}"\n', True)):

@@ -15,7 +15,7 @@ from app.containerd.mirrors.certificate import MirrorCertificate, ca_file, certi
 from tests.containerd.daemon import Containerd
 from tests.containerd.fleet import REGISTRY_NAME, Fleet, running_fleet
 from tests.containerd.kubelet import pull_image
-from tests.containerd.registry import tiny_registry
+from tests.containerd.registry import serving
 from tests.containerd.releases import Programs, with_each_release
 from tests.support.oci import build_image
 from tests.support.registry import PASSWORD, USER
@@ -76,8 +76,8 @@ def test_other_program_at_the_address_gets_no_request(fleet: Fleet, tmp_path: Pa
     with machine.node.program.stopped():
         for kind, tls in contexts.items():
             with ExitStack() as stack:
-                serving = tiny_registry(build_image(seed="other"), address=HOST, port=PORT, tls=tls)
-                other = machine.host.inside(partial(stack.enter_context, serving))
+                other_program = serving(build_image(seed="other"), address=HOST, port=PORT, tls=tls)
+                other = machine.host.inside(partial(stack.enter_context, other_program))
                 pull_new_image(fleet, kind)
             assert other.asked == []
     assert is_pulled_through_peerd(fleet, "after-restart")

@@ -27,8 +27,9 @@ from app.doctor.mirroring import check_containerd, observe_config, observe_conta
 from app.settings import Settings, load_settings
 from tests.containerd.daemon import Containerd
 from tests.containerd.folders import two_folders, write_files
-from tests.containerd.registry import tiny_peerd, tiny_registry
+from tests.containerd.registry import serving, serving_as_peerd
 from tests.containerd.releases import containerd_1, containerd_2
+from tests.support.origin import always
 from tests.support.program import UNPRIVILEGED
 
 NOW = dt.datetime.now(dt.UTC)
@@ -105,8 +106,9 @@ def test_mirror_folder_is_read_from_the_configuration(tmp_path: Path) -> None:
 def test_other_program_closed_port_and_unusable_ca_are_distinguished(tmp_path: Path) -> None:
     ca, other_ca = tmp_path / "ca.pem", tmp_path / "other.pem"
     other_ca.write_text(new_key("127.0.0.1"))
-    with tiny_peerd(tmp_path, None) as registry, tiny_registry(None) as plain:
+    with serving_as_peerd(tmp_path, None) as registry, serving(None) as plain:
         url = registry.url
+        registry.at("/v2/", always(b"HTTP/1.1 404 Not Found\r\nContent-Length: 0\r\n\r\n"))
         assert check_endpoint(url, ca).seen.startswith(f"{ca} is unusable (No such file or directory)")
         ca.touch()
         assert check_endpoint(url, ca).seen.startswith(f"{ca} is unusable")

@@ -51,6 +51,7 @@ class FakeRegistry:
 
     Attributes:
         name: its name in image references.
+        root: the path below which it has its repositories.
         rights: the private repositories that each valid secret may read.
         public: the repositories that all clients may read.
         locked: the secrets whose logins get a 429.
@@ -66,6 +67,7 @@ class FakeRegistry:
     origin: Origin
     name: str = "reg.test"
     login: Login = Login.TOKEN
+    root: str = "/v2/"
     rights: dict[str, set[str]] = field(default_factory=dict)
     public: set[str] = field(default_factory=set)
     locked: set[str] = field(default_factory=set)
@@ -83,7 +85,7 @@ class FakeRegistry:
     def __post_init__(self) -> None:
         if self.login is Login.TOKEN:
             self.origin.at("/token", self._log_in)
-            self.origin.at("/v2/", self._respond)
+            self.origin.at(self.root, self._respond)
 
     @property
     def options(self) -> tuple[str, ...]:
@@ -105,7 +107,7 @@ class FakeRegistry:
 
     def put(self, repository: str, path: str, one: Part, *, is_hidden: bool = False) -> None:
         """Add one manifest or blob. `path` is below the repository, such as `manifests/v1`."""
-        path = f"/v2/{repository}/{path}"
+        path = f"{self.root}{repository}/{path}"
         (self._hidden if is_hidden else self._content)[path] = one
         self.origin.at(path, self._respond)
         if self.store is not None:
@@ -113,8 +115,8 @@ class FakeRegistry:
 
     def untag(self, repository: str, tag: str = "v1") -> None:
         """Let a tag be missing."""
-        self._content.pop(f"/v2/{repository}/manifests/{tag}", None)
-        self.origin.at(f"/v2/{repository}/manifests/{tag}", self._respond)
+        self._content.pop(f"{self.root}{repository}/manifests/{tag}", None)
+        self.origin.at(f"{self.root}{repository}/manifests/{tag}", self._respond)
 
     async def _log_in(self, asked: Asked, wire: Wire) -> None:
         fields = parse_qs(urlsplit(asked.target).query) | parse_qs(asked.body.decode())
@@ -139,7 +141,7 @@ class FakeRegistry:
         if self.is_down:
             return response(503)
         path = urlsplit(asked.target).path
-        repository = path.removeprefix("/v2/").rsplit("/", 2)[0]
+        repository = path.removeprefix(self.root).rsplit("/", 2)[0]
         secret = asked.authorization
         if self.login is Login.PASSWORD and repository not in self._readable_with(secret):
             return response(401, WWW_Authenticate=PASSWORD_CHALLENGE)

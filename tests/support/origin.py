@@ -5,6 +5,7 @@ import ssl
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
+from functools import partial
 
 from tests.support.made import digest_of
 from tests.support.oci import MANIFEST, Descriptor, descriptor
@@ -17,8 +18,10 @@ class Origin:
     Like a registry, it has `/v2/`. Otherwise its 404s would look like those of an ingress.
     """
 
-    def __init__(self, tls: ssl.SSLContext | None = None) -> None:
+    def __init__(self, tls: ssl.SSLContext | None, address: str | None, port: int, *, refuses_tls: bool) -> None:
         self._tls = tls
+        self._address = address
+        self._listen = partial(upstream, ssl=tls, address=address or "127.0.0.1", port=port, refuses_tls=refuses_tls)
         self._scripts: dict[str, Script] = {}
         self._started, self._ended = threading.Event(), asyncio.Event()
         self._loop: asyncio.AbstractEventLoop
@@ -30,8 +33,10 @@ class Origin:
 
     @property
     def url(self) -> str:
-        """The server's URL. With TLS, it has the host name in the certificate."""
-        return f"http://{self.netloc}" if self._tls is None else f"https://localhost:{self._server.port}"
+        """The server's URL. With TLS and without an address of its own, it has the name `localhost`."""
+        if self._tls is None:
+            return f"http://{self.netloc}"
+        return f"https://{self._address or 'localhost'}:{self._server.port}"
 
     def at(self, path: str, script: Script) -> str:
         """Answer requests for `path` with `script` from now on. Returns the URL."""
@@ -57,6 +62,16 @@ class Origin:
         return list(self._scripts)
 
     @property
+    def asked(self) -> list[Asked]:
+        """All requests so far."""
+        return self._server.asked
+
+    @property
+    def lines(self) -> list[str]:
+        """The method and the path of all requests so far."""
+        return [f"{asked.method} {_path(asked)}" for asked in self.asked]
+
+    @property
     def request_count(self) -> int:
         return len(self._server.asked)
 
@@ -70,15 +85,17 @@ class Origin:
 
     async def _serve(self) -> None:
         self._loop = asyncio.get_running_loop()
-        async with upstream(self._answer, ssl=self._tls) as self._server:
+        async with self._listen(self._answer) as self._server:
             self._started.set()
             await self._ended.wait()
 
     @classmethod
     @contextmanager
-    def running(cls, tls: ssl.SSLContext | None = None) -> Iterator[Origin]:
-        """Run an origin within this block."""
-        origin = cls(tls)
+    def running(
+        cls, tls: ssl.SSLContext | None = None, *, address: str | None = None, port: int = 0, refuses_tls: bool = False
+    ) -> Iterator[Origin]:
+        """Run an origin within this block. See `upstream` for `refuses_tls`."""
+        origin = cls(tls, address, port, refuses_tls=refuses_tls)
         thread = threading.Thread(target=lambda: asyncio.run(origin._serve()), name="origin")
         thread.start()
         try:

@@ -6,6 +6,8 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 
+_TLS_HANDSHAKE = b"\x16"
+
 
 @dataclass(frozen=True)
 class Asked:
@@ -60,12 +62,13 @@ class Upstream:
     """The running server."""
 
     port: int
+    address: str = "127.0.0.1"
     asked: list[Asked] = field(default_factory=list)
     connections: int = 0
 
     @property
     def netloc(self) -> str:
-        return f"127.0.0.1:{self.port}"
+        return f"{self.address}:{self.port}"
 
     @property
     def url(self) -> str:
@@ -121,8 +124,8 @@ async def silent(_asked: Asked, wire: Wire) -> None:
 
 
 @asynccontextmanager
-async def listening(serve: Serve, *, ssl=None) -> AsyncIterator[int]:
-    """Run a server on loopback; yields its port. At the end, aborts its connections and waits for their handlers."""
+async def listening(serve: Serve, *, ssl=None, address: str = "127.0.0.1", port: int = 0) -> AsyncIterator[int]:
+    """Run a server; yields its port. At the end, aborts its connections and waits for their handlers."""
     writers: dict[asyncio.Task, asyncio.StreamWriter] = {}
 
     async def handle(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -133,7 +136,7 @@ async def listening(serve: Serve, *, ssl=None) -> AsyncIterator[int]:
             await writer.wait_closed()
         del writers[asyncio.current_task()]
 
-    server = await asyncio.start_server(handle, "127.0.0.1", 0, ssl=ssl)
+    server = await asyncio.start_server(handle, address, port, ssl=ssl)
     try:
         yield server.sockets[0].getsockname()[1]
     finally:
@@ -146,15 +149,26 @@ async def listening(serve: Serve, *, ssl=None) -> AsyncIterator[int]:
 
 
 @asynccontextmanager
-async def upstream(script: Script, *, ssl=None) -> AsyncIterator[Upstream]:
-    """Run a server that calls `script` for each request. Connections stay open unless the script closes them."""
-    running = Upstream(0)
+async def upstream(
+    script: Script, *, ssl=None, address: str = "127.0.0.1", port: int = 0, refuses_tls: bool = False
+) -> AsyncIterator[Upstream]:
+    """Run a server that calls `script` for each request. Connections stay open unless the script closes them.
+
+    A server without TLS is silent after a TLS handshake has begun, unless it `refuses_tls`.
+    """
+    running = Upstream(0, address)
 
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         running.connections += 1
         wire = Wire(writer, reader)
         try:
-            while head := await reader.readuntil(b"\r\n\r\n"):
+            while first := await reader.read(1):
+                if refuses_tls and first == _TLS_HANDSHAKE:
+                    # The response of Go's servers, by which containerd 2 recognises a server without TLS.
+                    await wire.send(b"HTTP/1.0 400 Bad Request\r\n\r\n")
+                    await wire.gone()
+                    break
+                head = first + await reader.readuntil(b"\r\n\r\n")
                 request_line, *lines = head.decode("latin-1").split("\r\n")
                 method, target, _ = request_line.split(" ")
                 headers = {
@@ -167,5 +181,5 @@ async def upstream(script: Script, *, ssl=None) -> AsyncIterator[Upstream]:
         except asyncio.IncompleteReadError, OSError:
             pass
 
-    async with listening(serve, ssl=ssl) as running.port:
+    async with listening(serve, ssl=ssl, address=address, port=port) as running.port:
         yield running
