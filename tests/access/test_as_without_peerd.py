@@ -7,9 +7,10 @@ from pathlib import Path
 import pytest
 
 from tests.access.in_process import LocalNode, local_node
-from tests.access.token_registry import Pull, TokenRegistry
+from tests.access.pulling import Pull
 from tests.access.world import ALICE, BOB, Image
 from tests.support import made
+from tests.support.fake_registry import FakeRegistry
 from tests.support.nodes import PATIENT, running_nodes, wait_until_agreed
 from tests.support.oci import MANIFEST
 from tests.support.origin import Origin, always, file
@@ -22,28 +23,28 @@ VERDICT_SECONDS = 30
 
 
 @pytest.fixture
-def hub(origin: Origin) -> TokenRegistry:
-    hub = TokenRegistry(origin, rights={ALICE: {"red/app"}, BOB: set()}, public={"open/app"})
+def hub(origin: Origin) -> FakeRegistry:
+    hub = FakeRegistry(origin, rights={ALICE: {"red/app"}, BOB: set()}, public={"open/app"})
     hub.push("red/app", OLD)
     return hub
 
 
 @pytest.fixture
-def own() -> Iterator[TokenRegistry]:
+def own() -> Iterator[FakeRegistry]:
     """A listed registry that another team runs."""
     with Origin.running() as origin:
-        yield TokenRegistry(origin, "blue.test", public={"blue/app"})
+        yield FakeRegistry(origin, "blue.test", public={"blue/app"})
 
 
 @pytest.fixture
-def node(tmp_path: Path, hub: TokenRegistry, own: TokenRegistry) -> Iterator[LocalNode]:
+def node(tmp_path: Path, hub: FakeRegistry, own: FakeRegistry) -> Iterator[LocalNode]:
     with local_node(tmp_path, *hub.options, *own.options) as node:
         yield node
 
 
 @pytest.mark.parametrize(("repository", "secret"), [("open/app", None), ("open/app", BOB), ("red/app", ALICE)])
 def test_pull_directly_after_a_push_gets_the_new_image(
-    node: LocalNode, hub: TokenRegistry, repository: str, secret: str | None
+    node: LocalNode, hub: FakeRegistry, repository: str, secret: str | None
 ) -> None:
     for image in (OLD, NEW, OLD, NEW):
         hub.push(repository, image)
@@ -54,7 +55,7 @@ def test_pull_directly_after_a_push_gets_the_new_image(
 
 @pytest.mark.parametrize("reference", ["v1", DIGEST], ids=["tag", "digest"])
 def test_repository_that_is_made_private_is_closed_at_once_and_in_an_outage(
-    node: LocalNode, hub: TokenRegistry, reference: str
+    node: LocalNode, hub: FakeRegistry, reference: str
 ) -> None:
     hub.public.add("red/app")
     assert [Pull(node, "red/app", one).image() for one in (None, BOB)] == [OLD, OLD]
@@ -66,7 +67,7 @@ def test_repository_that_is_made_private_is_closed_at_once_and_in_an_outage(
         node.restart()
 
 
-def test_repository_that_is_made_private_is_closed_outside_a_pull_too(node: LocalNode, hub: TokenRegistry) -> None:
+def test_repository_that_is_made_private_is_closed_outside_a_pull_too(node: LocalNode, hub: FakeRegistry) -> None:
     hub.public.add("red/app")
     assert Pull(node, "red/app").image() == OLD
     hub.public.remove("red/app")
@@ -74,7 +75,7 @@ def test_repository_that_is_made_private_is_closed_outside_a_pull_too(node: Loca
     assert node.ask(f"/v2/red/app/{LAYER_PATH}?ns=reg.test").status != 200
 
 
-def test_formerly_public_image_is_not_served_through_another_repository(node: LocalNode, hub: TokenRegistry) -> None:
+def test_formerly_public_image_is_not_served_through_another_repository(node: LocalNode, hub: FakeRegistry) -> None:
     hub.public.add("red/app")
     hub.push("open/app", NEW)
     assert Pull(node, "red/app").image() == OLD
@@ -86,7 +87,7 @@ def test_formerly_public_image_is_not_served_through_another_repository(node: Lo
 
 
 def test_secret_that_was_seen_rejected_gets_nothing_when_its_account_is_locked(
-    node: LocalNode, hub: TokenRegistry
+    node: LocalNode, hub: FakeRegistry
 ) -> None:
     assert Pull(node, "red/app", ALICE).image() == OLD
     del hub.rights[ALICE]
@@ -97,7 +98,7 @@ def test_secret_that_was_seen_rejected_gets_nothing_when_its_account_is_locked(
 
 
 @pytest.mark.parametrize("locked", [{ALICE}, {ALICE, None}], ids=["for one account", "for all"])
-def test_429_for_a_login_is_an_outage(node: LocalNode, hub: TokenRegistry, locked: set[str]) -> None:
+def test_429_for_a_login_is_an_outage(node: LocalNode, hub: FakeRegistry, locked: set[str]) -> None:
     assert Pull(node, "red/app", ALICE).image() == OLD
     hub.locked |= locked
     assert Pull(node, "red/app", ALICE).image() == OLD
@@ -105,7 +106,7 @@ def test_429_for_a_login_is_an_outage(node: LocalNode, hub: TokenRegistry, locke
 
 @pytest.mark.parametrize("secrets", [(None, BOB, ALICE), (ALICE, BOB, None)], ids=["anonymous first", "member first"])
 def test_each_client_gets_its_own_image_under_one_tag(
-    node: LocalNode, hub: TokenRegistry, secrets: tuple[str | None, ...]
+    node: LocalNode, hub: FakeRegistry, secrets: tuple[str | None, ...]
 ) -> None:
     hub.public.add("red/app")
     hub.push("red/app", NEW, is_hidden=True)
@@ -118,7 +119,7 @@ def test_each_client_gets_its_own_image_under_one_tag(
         node.restart()
 
 
-def test_blocked_manifest_of_an_allowed_index_is_not_served(node: LocalNode, hub: TokenRegistry) -> None:
+def test_blocked_manifest_of_an_allowed_index_is_not_served(node: LocalNode, hub: FakeRegistry) -> None:
     """Harbor lets an index pass, and blocks the vulnerable image in it."""
     assert Pull(node, "red/app", ALICE).image() == OLD
     node.restart()
@@ -129,7 +130,7 @@ def test_blocked_manifest_of_an_allowed_index_is_not_served(node: LocalNode, hub
     assert pull.get(MANIFEST_PATH) is None
 
 
-def test_blocked_manifest_of_a_public_index_is_not_served(node: LocalNode, hub: TokenRegistry) -> None:
+def test_blocked_manifest_of_a_public_index_is_not_served(node: LocalNode, hub: FakeRegistry) -> None:
     hub.push("open/app", OLD)
     assert Pull(node, "open/app").image() == OLD
     node.restart()
@@ -140,7 +141,7 @@ def test_blocked_manifest_of_a_public_index_is_not_served(node: LocalNode, hub: 
     assert pull.get(MANIFEST_PATH) is None
 
 
-def test_incomplete_newest_image_fails_instead_of_starting_an_earlier_one(node: LocalNode, hub: TokenRegistry) -> None:
+def test_incomplete_newest_image_fails_instead_of_starting_an_earlier_one(node: LocalNode, hub: FakeRegistry) -> None:
     assert Pull(node, "red/app", ALICE).image() == OLD
     hub.push("red/app", NEW)
     assert Pull(node, "red/app", ALICE).ask("manifests/v1", "HEAD").status == 200
@@ -150,7 +151,7 @@ def test_incomplete_newest_image_fails_instead_of_starting_an_earlier_one(node: 
 
 @pytest.mark.parametrize(("secret", "expected"), [(ALICE, None), (BOB, OLD)], ids=["it had the tag", "it had not"])
 def test_404_for_a_tag_counts_in_an_outage_only_from_a_secret_that_had_it(
-    node: LocalNode, hub: TokenRegistry, secret: str, expected: Image | None
+    node: LocalNode, hub: FakeRegistry, secret: str, expected: Image | None
 ) -> None:
     assert Pull(node, "red/app", ALICE).image() == OLD
     hub.rights[BOB].add("red/app")
@@ -165,7 +166,7 @@ def test_404_for_a_tag_counts_in_an_outage_only_from_a_secret_that_had_it(
 @pytest.mark.parametrize(("repository", "secret"), [("open/app", None), ("red/app", ALICE)])
 @pytest.mark.parametrize("is_closed", [False, True], ids=["a missing tag", "a closed repository"])
 def test_denial_of_an_unknown_name_ends_access_only_if_a_known_image_is_denied_too(
-    node: LocalNode, hub: TokenRegistry, repository: str, secret: str | None, is_closed: bool
+    node: LocalNode, hub: FakeRegistry, repository: str, secret: str | None, is_closed: bool
 ) -> None:
     hub.push(repository, OLD)
     assert Pull(node, repository, secret).image() == OLD
@@ -181,7 +182,7 @@ def test_denial_of_an_unknown_name_ends_access_only_if_a_known_image_is_denied_t
 
 @pytest.mark.parametrize("is_deleted", [True, False], ids=["a deleted account", "only one repository"])
 def test_rejected_password_is_denied_in_all_repositories_until_it_is_accepted(
-    node: LocalNode, hub: TokenRegistry, is_deleted: bool
+    node: LocalNode, hub: FakeRegistry, is_deleted: bool
 ) -> None:
     hub.push("red/other", NEW)
     hub.rights[ALICE].add("red/other")
@@ -198,7 +199,7 @@ def test_rejected_password_is_denied_in_all_repositories_until_it_is_accepted(
     assert Pull(node, "red/other", ALICE).image() == NEW
 
 
-def test_removed_member_gets_only_the_public_image_of_its_repository(node: LocalNode, hub: TokenRegistry) -> None:
+def test_removed_member_gets_only_the_public_image_of_its_repository(node: LocalNode, hub: FakeRegistry) -> None:
     hub.public.add("red/app")
     hub.push("red/app", NEW, is_hidden=True)
     assert [Pull(node, "red/app", one).image() for one in (None, ALICE)] == [OLD, NEW]
@@ -210,7 +211,7 @@ def test_removed_member_gets_only_the_public_image_of_its_repository(node: Local
 
 @pytest.mark.parametrize("path", [LAYER_PATH, MANIFEST_PATH], ids=["blob", "manifest"])
 def test_listed_registry_gets_no_private_content_by_claiming_its_digest(
-    node: LocalNode, hub: TokenRegistry, own: TokenRegistry, path: str
+    node: LocalNode, hub: FakeRegistry, own: FakeRegistry, path: str
 ) -> None:
     assert Pull(node, "red/app", ALICE).image() == OLD
     noise = bytes(len(OLD.by_digest[path]))
@@ -227,17 +228,17 @@ def test_listed_registry_gets_no_private_content_by_claiming_its_digest(
         node.restart()
 
 
-def test_listed_registry_that_has_the_same_bytes_serves_them(node: LocalNode, own: TokenRegistry) -> None:
+def test_listed_registry_that_has_the_same_bytes_serves_them(node: LocalNode, own: FakeRegistry) -> None:
     own.push("blue/app", OLD)
     assert [Pull(node, "red/app", ALICE).image(), Pull(node, "blue/app", registry="blue.test").image()] == [OLD, OLD]
     assert Pull(node, "red/app").get(LAYER_PATH) is None
 
 
 @pytest.mark.system
-def test_nodes_with_an_outdated_mirror_do_not_give_their_tag_to_others(tmp_path: Path, hub: TokenRegistry) -> None:
+def test_nodes_with_an_outdated_mirror_do_not_give_their_tag_to_others(tmp_path: Path, hub: FakeRegistry) -> None:
     repositories = [f"open/app{number}" for number in range(8)]  # For some, the hash ranks the healthy node last.
     with Origin.running() as origin:
-        mirror = TokenRegistry(origin)
+        mirror = FakeRegistry(origin)
         for registry, image in ((mirror, OLD), (hub, NEW)):
             registry.public.update(repositories)
             for repository in repositories:

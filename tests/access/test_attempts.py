@@ -8,8 +8,9 @@ from pathlib import Path
 import pytest
 
 from tests.access.in_process import LocalNode, local_node
-from tests.access.token_registry import Pull, TokenRegistry
+from tests.access.pulling import Pull
 from tests.access.world import ALICE, BOB, Image
+from tests.support.fake_registry import FakeRegistry
 from tests.support.origin import Origin
 
 IMAGE = Image.of("first")
@@ -17,15 +18,15 @@ FIRST, LAST = "max-stale=0", "max-stale"
 
 
 @pytest.fixture
-def hub(origin: Origin) -> TokenRegistry:
-    hub = TokenRegistry(origin, rights={ALICE: {"red/app", "red/other"}, BOB: {"red/app"}})
+def hub(origin: Origin) -> FakeRegistry:
+    hub = FakeRegistry(origin, rights={ALICE: {"red/app", "red/other"}, BOB: {"red/app"}})
     hub.push("red/app", IMAGE)
     hub.push("red/other", Image.of("other"))
     return hub
 
 
 @pytest.fixture
-def node(tmp_path: Path, hub: TokenRegistry, monkeypatch: pytest.MonkeyPatch) -> Iterator[LocalNode]:
+def node(tmp_path: Path, hub: FakeRegistry, monkeypatch: pytest.MonkeyPatch) -> Iterator[LocalNode]:
     """Nothing expires, however slow the machine is."""
     monkeypatch.setattr("app.access.outages.PULL_SECONDS", math.inf)
     with local_node(tmp_path, *hub.options, "--consent-ttl", "1h", "--mirror-timeout", "25s") as node:
@@ -43,7 +44,7 @@ def newest_pull(node: LocalNode) -> dict[str, object]:
 
 @pytest.mark.parametrize(("repository", "expected"), [("red/app", IMAGE), ("red/other", None)], ids=["cached", "new"])
 def test_rate_limit_gets_one_login_for_each_pull(
-    node: LocalNode, hub: TokenRegistry, repository: str, expected: Image | None
+    node: LocalNode, hub: FakeRegistry, repository: str, expected: Image | None
 ) -> None:
     hub.locked.add(ALICE)
     for _ in range(2):
@@ -53,7 +54,7 @@ def test_rate_limit_gets_one_login_for_each_pull(
     assert ["rate-limiting" in one.seen for one in node.health.by_kind()["registry"]] == [True]
 
 
-def test_next_pull_hears_a_denial_directly_after_a_rate_limit(node: LocalNode, hub: TokenRegistry) -> None:
+def test_next_pull_hears_a_denial_directly_after_a_rate_limit(node: LocalNode, hub: FakeRegistry) -> None:
     hub.locked.add(ALICE)
     assert [attempt(node, FIRST), attempt(node, LAST)] == [None, IMAGE]
     hub.locked.clear()
@@ -61,7 +62,7 @@ def test_next_pull_hears_a_denial_directly_after_a_rate_limit(node: LocalNode, h
     assert [attempt(node, FIRST), attempt(node, LAST)] == [None, None]
 
 
-def test_rate_limit_stands_no_longer_than_a_verdict(tmp_path: Path, hub: TokenRegistry) -> None:
+def test_rate_limit_stands_no_longer_than_a_verdict(tmp_path: Path, hub: FakeRegistry) -> None:
     with local_node(tmp_path, *hub.options, "--consent-ttl", "0s") as node:
         assert attempt(node, FIRST) == IMAGE
         hub.locked.add(ALICE)
@@ -71,7 +72,7 @@ def test_rate_limit_stands_no_longer_than_a_verdict(tmp_path: Path, hub: TokenRe
         assert attempt(node, LAST) is None
 
 
-def test_rate_limit_of_an_earlier_pull_is_not_reported_for_an_outage(node: LocalNode, hub: TokenRegistry) -> None:
+def test_rate_limit_of_an_earlier_pull_is_not_reported_for_an_outage(node: LocalNode, hub: FakeRegistry) -> None:
     hub.locked.add(BOB)
     assert attempt(node, FIRST, BOB) is None
     hub.is_down = True
@@ -89,7 +90,7 @@ def test_rate_limit_of_an_earlier_pull_is_not_reported_for_an_outage(node: Local
 )
 def test_first_attempt_gets_a_stale_tag_only_after_a_recent_timeout(
     node: LocalNode,
-    hub: TokenRegistry,
+    hub: FakeRegistry,
     monkeypatch: pytest.MonkeyPatch,
     timeout_seconds: float,
     retry_seconds: float,
@@ -108,7 +109,7 @@ def test_first_attempt_gets_a_stale_tag_only_after_a_recent_timeout(
     assert attempt(node, FIRST) is None, "a response has ended the timeout"
 
 
-def test_pull_with_a_stale_tag_is_marked(node: LocalNode, hub: TokenRegistry) -> None:
+def test_pull_with_a_stale_tag_is_marked(node: LocalNode, hub: FakeRegistry) -> None:
     assert newest_pull(node)["stale_tag"] is False
     hub.is_down = True
     assert attempt(node, LAST) == IMAGE
@@ -123,7 +124,7 @@ def test_pull_with_a_stale_tag_is_marked(node: LocalNode, hub: TokenRegistry) ->
     ],
 )
 def test_failure_in_an_outage_names_its_cause(
-    tmp_path: Path, hub: TokenRegistry, secret: str | None, reason: str
+    tmp_path: Path, hub: FakeRegistry, secret: str | None, reason: str
 ) -> None:
     with local_node(tmp_path, *hub.options, "--consent-ttl", "0s") as node:
         assert attempt(node, FIRST) == IMAGE

@@ -8,8 +8,8 @@ from urllib.parse import parse_qs, urlsplit
 
 from tests.support import made
 from tests.support.hub import Hub, running_hub
-from tests.support.oci import CONFIG, LAYER, MANIFEST, descriptor, document
-from tests.support.origin import Origin, file
+from tests.support.oci import CONFIG, LAYER, MANIFEST, Part, by_path, descriptor, document
+from tests.support.origin import Origin, file, manifest_file
 from tests.support.ports import free_port
 from tests.upstream.conversation import Asked, Wire, response
 
@@ -56,11 +56,12 @@ class Image:
         return cls(document(config=descriptor(CONFIG, layer), layers=[descriptor(LAYER, layer)]), layer)
 
     @property
+    def parts(self) -> dict[str, Part]:
+        return by_path(Part(MANIFEST, self.manifest), Part(LAYER, self.layer))
+
+    @property
     def by_digest(self) -> dict[str, bytes]:
-        return {
-            f"manifests/{made.digest_of(self.manifest)}": self.manifest,
-            f"blobs/{made.digest_of(self.layer)}": self.layer,
-        }
+        return {path: one.data for path, one in self.parts.items()}
 
 
 @dataclass
@@ -194,7 +195,7 @@ class World:
             is_missing &= user not in self.revoked
             await wire.send(response(404) if is_missing else self.refusal)
         elif "/manifests/" in asked.target:
-            await file(data, Content_Type=MANIFEST, Docker_Content_Digest=made.digest_of(data))(asked, wire)
+            await manifest_file(data)(asked, wire)
         else:
             # The users' own files have the same ETag, as nginx's would if they were written in the same second.
             etag = made.digest_of(data)[7:] if asked.target == "/files/team" else "1-1388"

@@ -8,12 +8,13 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from tests.access.token_registry import Pull, TokenRegistry
+from tests.access.pulling import Pull
 from tests.access.world import Image
 from tests.drill.kubectl import Object, node, printed
 from tests.support import made
 from tests.support.certificates import certify
 from tests.support.commands import completed
+from tests.support.fake_registry import FakeRegistry
 from tests.support.forked import forked_peerd
 from tests.support.nodes import PATIENT, Node, running_nodes, wait_until_agreed
 from tests.support.origin import Origin
@@ -24,7 +25,7 @@ class Cluster:
     """Pods have run on `worker`, the drill runs on `drilling`, and `new` pulls only during the outage."""
 
     folder: Path
-    registry: TokenRegistry
+    registry: FakeRegistry
     worker: Node
     drilling: Node
     new: Node
@@ -64,14 +65,14 @@ class Cluster:
             self.registry.is_down = False
 
     def requests(self) -> int:
-        return self.registry.origin.request_count
+        return len(self.registry.origin.asked)
 
 
 @contextmanager
 def running_cluster(folder: Path, *options: str, hosts: str = "reg.test") -> Iterator[Cluster]:
     tls = certify(folder / "certs", {f"node-{number}": f"127.0.0.{number}" for number in (1, 2, 3)})
     with ExitStack() as stack:
-        registry = TokenRegistry(stack.enter_context(Origin.running()))
+        registry = FakeRegistry(stack.enter_context(Origin.running()))
         options = (*registry.options, "--hosts", hosts, *PATIENT, *options)
         each = [("--hosts-dir", str(folder / f"mirrors-of-{one}")) for one in tls]
         nodes = stack.enter_context(running_nodes(folder, 3, *options, trust=[*tls.values()], each=each))

@@ -8,7 +8,7 @@ import httpx
 import pytest
 
 from app.drill.run import AT_ONCE, FAILURES_MAX
-from tests.access.token_registry import Pull
+from tests.access.pulling import Pull
 from tests.access.world import ALICE, BOB, Image, basic
 from tests.drill.cluster import Cluster, name, running_cluster
 from tests.drill.kubectl import Object, node, pod, printed, secret

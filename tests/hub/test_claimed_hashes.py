@@ -10,11 +10,12 @@ from pathlib import Path
 
 import pytest
 
-from tests.access.token_registry import Pull, TokenRegistry
+from tests.access.pulling import Pull
 from tests.access.world import ALICE, Image
 from tests.hub.commands import peerd
 from tests.hub.conftest import TOKEN
 from tests.support import made
+from tests.support.fake_registry import FakeRegistry
 from tests.support.hub import LARGE_BYTES, Hub, running_hub
 from tests.support.nodes import PATIENT, Node, running_alone, running_nodes, wait_until_agreed
 from tests.support.origin import Origin, always, file
@@ -50,7 +51,7 @@ def test_hub_gets_no_private_layer_by_claiming_its_digest(
     tmp_path: Path, origin: Origin, own: Hub, tokens: frozenset[str] | None, has_lists: bool
 ) -> None:
     image = Image.of("private", LARGE_BYTES)
-    registry = TokenRegistry(origin, rights={ALICE: {"red/app"}})
+    registry = FakeRegistry(origin, rights={ALICE: {"red/app"}})
     registry.push("red/app", image)
     own.has_lists = has_lists
     own.repository("blue/model", tokens=tokens).push({"w.bin": image.layer})
@@ -115,7 +116,7 @@ def test_download_fails_unless_a_hub_sends_each_digest_that_it_has_claimed(
 ) -> None:
     """An encoded file is cached by its URL. A kept copy must not take a cached layer for the digest instead."""
     image, commit = Image.of("private"), "c" * 40
-    registry = TokenRegistry(origin, rights={ALICE: {"red/app"}})
+    registry = FakeRegistry(origin, rights={ALICE: {"red/app"}})
     registry.push("red/app", image)
     plain, encoded = file(bytes(len(image.layer))), file(gzip.compress(b"x"), Content_Encoding="gzip", ETag='"1"')
     versions = chain([plain], repeat(encoded))

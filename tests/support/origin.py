@@ -71,10 +71,6 @@ class Origin:
         """The method and the path of all requests so far."""
         return [f"{asked.method} {_path(asked)}" for asked in self.asked]
 
-    @property
-    def request_count(self) -> int:
-        return len(self._server.asked)
-
     def asked_for(self, path: str) -> list[Asked]:
         """All requests for a path so far."""
         return [asked for asked in self._server.asked if _path(asked) == path]
