@@ -62,10 +62,10 @@ def test_rotated_secret_is_covered_without_following_the_moved_tag(cluster: Clus
     digest = cluster.run("app", ALICE)
     cluster.push("app", ROTATED, version=2)
     assert cluster.in_outage("app", ROTATED) is None
-    tags = len(cluster.registry.origin.asked_for("/v2/app/manifests/v1"))
+    before = len(cluster.registry.sent)
     objects = pod("web", name("app"), "login", runs=digest), pod("pending", name("app"), "login"), login(ROTATED)
     assert obstacles(cluster.drill(*objects, fetches=True)) == {"web": None, "pending": None}
-    assert len(cluster.registry.origin.asked_for("/v2/app/manifests/v1")) == tags
+    assert "/v2/app/manifests/v1" not in {one.target for one in cluster.registry.sent[before:]}
     assert cluster.in_outage("app", ROTATED) == Image.of("app 1")
     assert cluster.drilling.metric("peerd_stale_responses_total") == 0
     written = b"".join(path.read_bytes() for path in cluster.folder.rglob("*") if path.is_file())
