@@ -275,8 +275,8 @@ class Registries:
         send = sending(partial(self._client.send, method, body_bytes_max=DOCUMENT_SIZE_MAX), headers)
         # Once a pull has begun, a manifest is worth the wait even for containerd: it saves other nodes the download.
         is_head = method == "HEAD"
-        is_first = is_head and isinstance(location, ManifestInRegistry) and location.begins_pull
-        budget = self._retries.begin(waits_if_limited=not is_first or location.attempt is Attempt.ONLY)
+        waits = isinstance(location, ListInRegistry) or location.attempt is Attempt.ONLY or not location.begins_pull
+        budget = self._retries.begin(waits_if_limited=waits or not is_head)
         _, response = await self.ask(location, send, budget, is_head=is_head)
         return response
 
