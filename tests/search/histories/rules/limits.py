@@ -45,7 +45,7 @@ class Limit(Enum):
     HIDDEN_FROM_NODE = ACCESS, "Pulls by tag then fail with that 404 until the token expires"
     WITNESSES_REPLACED = OUTAGES, "the credential must have pulled it on a node that is still in the cluster"
     OTHER_SOURCE = ACCESS, "an outage finds no copy of that layer until some node has downloaded it from this registry"
-    NEWER_NOT_FOR_PODS = RULES, "a remark of that keeper applies to pods on all nodes"
+    NEWER_NOT_FOR_PODS = RULES, "A tag resolves to the newest version that any keeper has."
     NEXT_CHECK = RULES, "Keepers check upstream every minute"
 
     # A rate limit has got more requests

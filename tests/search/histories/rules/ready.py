@@ -196,13 +196,21 @@ class Ready:
             if not is_image(version.tag) or is_lasting(user)
         ]
         from_pods = self._world.keepers.accepted(machine, version, only_pods=True)
-        promises += [replace(one, is_at_pod_listener=True) for one in promises if one.users[0] in from_pods]
+        promises += [self._for_pod(one) for one in promises if one.users[0] in from_pods]
         if not promises and not self._needs_provider(machine, version):
             users = self._ever_accepted(version)
             promises.append(
                 Promise(4, machine, (None, *users), version, limit or self._limit_of_any(machine, users, version))
             )
         return promises
+
+    def _for_pod(self, promise: Promise) -> Promise:
+        """A pod gets only what upstream has given to a pod, but another keeper may have a newer version of the tag."""
+        machine, version, accepted = promise.machine, promise.version, self._world.keepers.accepted
+        newer = (one for one in self._kept.copies(version.tag).values() if one.number > version.number)
+        is_new_to_pod = any(promise.users[0] not in accepted(machine, one, only_pods=True) for one in newer)
+        limit = promise.limit or first_of({Limit.NEWER_NOT_FOR_PODS: is_image(version.tag) and is_new_to_pod})
+        return replace(promise, is_at_pod_listener=True, limit=limit)
 
     def _needs_provider(self, machine: Machine, version: Version) -> bool:
         """Whether it is for nodes with a provider that this one lacks. Unlike a password, no client can bring that."""
