@@ -123,7 +123,7 @@ def test_refused_layer_of_known_manifest_is_not_retried(node: Node, origin: Orig
     origin.at(by_digest, file(manifest, Content_Type=MANIFEST))
     assert ask(node, f"{by_digest}?ns=token.test").status == 200
     assert ask(node, target).status == 401
-    assert len(origin.asked_for(path)) == 2, "one request without a token, and one with an anonymous token"
+    assert len(origin.asked_for(path)) == 3, "a challenge, the check whether it is public, and the client's own request"
 
 
 def test_cached_tag_requires_own_credential(node: Node, origin: Origin) -> None:

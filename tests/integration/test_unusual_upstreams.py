@@ -71,11 +71,11 @@ def test_system_cas_and_upstream_ca_are_trusted(node: Node, registry: str) -> No
     assert node.ask(f"/v2/{PATH}?ns={registry}", method="HEAD").status == 200
 
 
-def test_untrusted_registry_is_not_contacted_for_each_request(node: Node, authorities: Authorities) -> None:
+def test_untrusted_registry_costs_one_handshake_for_each_request(node: Node, authorities: Authorities) -> None:
     digests = [made.digest_of(b"%d" % number) for number in range(CLIENTS)]
     for digest in digests:
         assert node.ask(f"/v2/team/app/blobs/{digest}?ns=unknown.test").status == 404
-    assert authorities.handshakes.count("unknown") < CLIENTS
+    assert authorities.handshakes.count("unknown") == CLIENTS
 
 
 def test_registry_with_project_in_path(node: Node, origin: Origin) -> None:
@@ -101,8 +101,10 @@ def test_requests_to_busy_host_are_not_all_retried(node: Node, busy_origin: Orig
     assert sum(len(busy_origin.asked_for(f"/busy/{number}")) for number in range(CLIENTS)) < 2 * CLIENTS
 
 
-def test_missing_digest_is_not_requested_each_time(node: Node, origin: Origin) -> None:
+def test_missing_digest_is_served_as_soon_as_it_is_pushed(node: Node, origin: Origin) -> None:
     path = f"/v2/team/app/blobs/{made.digest_of(b'missing')}"
-    for _ in range(3 * CLIENTS):
+    for _ in range(CLIENTS):
         assert node.ask(f"{path}?ns=origin.test").status == 404
-    assert 1 <= len(origin.asked_for(path)) < CLIENTS
+    assert len(origin.asked_for(path)) == CLIENTS
+    origin.at(path, file(b"missing"))
+    assert node.ask(f"{path}?ns=origin.test").body == b"missing"

@@ -296,7 +296,7 @@ def test_an_operator_s_questions_after_a_rollout_and_a_restart(fleet: Fleet) -> 
         rf"{name} +(\D+?) +\d +([a-e, ]+?) *$", ask(late, "ls", "--cluster", "app:asked"), re.MULTILINE
     ) == [
         ("in containerd", "a, b"),
-        ("prepared", "c, d, e"),
+        ("unpacked in advance", "c, d, e"),
     ]
 
     restart(fleet)
