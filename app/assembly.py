@@ -57,8 +57,8 @@ from app.swarm.advertiser import Advertiser
 from app.swarm.client import PeerClient
 from app.swarm.first_requests import FirstRequests
 from app.swarm.joining import joined, membership_of
+from app.upstream import dns
 from app.upstream.config import upstream_config
-from app.upstream.policy import dns
 from app.upstream.policy.url import Resolve
 from app.upstream.source import UpstreamSource
 from peerd_gossip import Gossip

@@ -15,7 +15,7 @@ from app.peer_rpc.calls import HEALTH
 from app.peer_rpc.documents import HealthProbe, ReachFault
 from app.peer_rpc.nodes import OtherNodes
 from app.settings import Settings
-from app.upstream.policy import dns
+from app.upstream import dns
 from app.upstream.policy.url import Address, Resolve
 from peerd_gossip import Gossip, MemberState
 from peerd_gossip.member import split_address

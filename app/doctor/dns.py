@@ -7,7 +7,7 @@ supplies the missing cause.
 import time
 from collections.abc import Callable, Sequence
 
-from app.upstream.policy import dns
+from app.upstream import dns
 from app.upstream.policy.url import Address, Resolve
 
 STALLED_SECONDS = 2.0

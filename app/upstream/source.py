@@ -43,11 +43,11 @@ from app.upstream.auth.credentials import CredentialFile
 from app.upstream.auth.providers import Providers
 from app.upstream.auth.token import LogIns, Tokens, token_server
 from app.upstream.config import RegistryNames, UpstreamConfig, normal_registry
+from app.upstream.dns import DnsLookups, resolve
 from app.upstream.firewalls import is_blocked
 from app.upstream.hosts import Probed
 from app.upstream.hub_api import HubApi
 from app.upstream.messages import Hop, Send, UpstreamResponse, blocked_text, failure, sending
-from app.upstream.policy.dns import DnsLookups, resolve
 from app.upstream.policy.guard import Guard
 from app.upstream.policy.trust import Trust
 from app.upstream.policy.url import Resolve, UpstreamUrl

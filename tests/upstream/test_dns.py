@@ -12,8 +12,8 @@ import uvloop
 
 from app.concurrency.tasks import Tasks
 from app.errors import UpstreamDown, UpstreamUnavailable
+from app.upstream.dns import AFTER_SILENCE_SECONDS, LOOKUPS_MAX, TIMEOUT_SECONDS, DnsLookups, resolve
 from app.upstream.hosts import Hosts
-from app.upstream.policy.dns import AFTER_SILENCE_SECONDS, LOOKUPS_MAX, TIMEOUT_SECONDS, DnsLookups, resolve
 from app.upstream.policy.url import Address
 from tests.support.virtual_time import in_virtual_time
 from tests.support.waiting import hold_until
