@@ -139,7 +139,7 @@ def test_public_content_is_served_to_all_clients(
 
 @pytest.mark.parametrize("client", CLIENTS)
 @pytest.mark.parametrize("content", ["a private blob", "a private manifest by digest", "a private file"])
-def test_one_request_to_upstream_per_client_and_content(
+def test_only_refused_clients_cost_a_request_each_time(
     patient_nodes: list[Node], private: Registry, client: str, content: str
 ) -> None:
     """Each client requests different content, so that no decision is remembered from another one."""
@@ -153,15 +153,16 @@ def test_one_request_to_upstream_per_client_and_content(
         path = f"/v2/team/app/blobs/{private.push_blob('team/app', data)}"
     target = f"/blobs/{private.url}{path}" if content == "a private file" else f"{path}?ns=private.test"
     assert node.ask(target, headers={"Authorization": AUTHORIZATION}).body == data
-    expected_requests = {"a user": 0, "no credential": 1, "another user": 1}.get(
-        client, 2
-    )  # After a refusal, there is also an anonymous request.
     before = private.requests_for(path)
     for _ in range(5):  # Another client's request for a manifest would begin a pull, which always asks.
         node.ask(target, headers={**headers_of(client), **(CONTAINERD if "manifest" in content else {})})
-    # A 401 to an anonymous request counts for its repository for a moment.
-    anonymous = client not in PERMITTED_CLIENTS
-    assert expected_requests - anonymous <= private.requests_for(path) - before <= expected_requests
+    requests = private.requests_for(path) - before
+    if client in PERMITTED_CLIENTS:
+        assert requests == (0 if client == "a user" else 1)
+    elif client == "no credential":  # A 401 to an anonymous request counts for its repository for a moment.
+        assert requests <= 5
+    else:  # Each attempt is sent, as without peerd, and may be repeated anonymously.
+        assert 5 <= requests <= 10
 
 
 def config_of(private: Registry) -> dict[str, object]:

@@ -170,6 +170,7 @@ def test_first_response_reports_source_of_manifest(cluster: Cluster, origin: Ori
         size += len(data)
         paths.append(f"/v2/source/manifests/{made.digest_of(data)}")
         origin.manifest("source", data)
+    assert nodes[0].ask(f"{paths[0]}?ns=reg.test").status == 200
     before = served_bytes(nodes[1])
     first, second = ({nodes[1].ask(f"{path}?ns=reg.test").headers["cache-status"] for path in paths} for _ in range(2))
     assert first == {"peerd; fwd=miss; detail=peer", "peerd; fwd=miss; detail=upstream"}
