@@ -50,6 +50,7 @@ class _Pulled:
         secret: the user whose secret has pulled it through peerd.
         is_by_node: whether the node credential was enough for it.
         is_past_node: whether containerd has pulled it without peerd.
+        is_forgotten: whether that node was replaced, and then no keeper was left to know of the pull.
     """
 
     machine: Machine | None
@@ -58,6 +59,7 @@ class _Pulled:
     secret: str | None = None
     is_by_node: bool = False
     is_past_node: bool = False
+    is_forgotten: bool = False
 
 
 class Starts:
@@ -109,6 +111,10 @@ class Starts:
     def forget(self, machine: Machine) -> None:
         """A new machine has taken its name."""
         self._pulled = [replace(one, machine=None) if one.machine is machine else one for one in self._pulled]
+        self._pulled = [
+            one if one.machine or self._world.kept.copies(one.image.tag) else replace(one, is_forgotten=True)
+            for one in self._pulled
+        ]
         self._cached[machine] = set()
         self._timed_out_at.pop(machine, None)
 
@@ -126,8 +132,9 @@ class Starts:
         if "everybody" in client_groups or ("nodes" in client_groups and machine.has_credential):
             rows[Row.KEPT] = None
         pulled = [one for one in self._pulled if one.image is image and self._is_over(one)]
-        if "accepted" in client_groups and any(one.secret and one.secret == pull.visit.user for one in pulled):
-            rows[Row.KEPT] = None
+        by_secret = [one for one in pulled if one.secret and one.secret == pull.visit.user]
+        if "accepted" in client_groups and by_secret:
+            rows.setdefault(Row.KEPT, first_of({Limit.REPLACED: all(one.is_forgotten for one in by_secret)}))
         if not any(self._has(one) for one in pulled):
             return rows
         if image.repository not in READERS:
@@ -138,7 +145,6 @@ class Starts:
                     Limit.FIRST_TIMEOUT: is_past and outage == HANGS,
                 }
             )
-        by_secret = [one for one in pulled if one.secret and one.secret == pull.visit.user]
         by_node = [one for one in pulled if one.is_by_node and machine.has_credential]
         for row, some in ((Row.SECRET, by_secret), (Row.NODE, by_node)):
             if some:
