@@ -17,7 +17,7 @@ from tests.support import made
 from tests.support.commands import output_of
 from tests.support.forked import EXECUTABLE
 from tests.support.nodes import Node, wait_until_agreed
-from tests.support.oci import CONFIG, LAYER, descriptor, document
+from tests.support.oci import CONFIG, LAYER, Part, by_path, descriptor, document
 
 pytestmark = [pytest.mark.system, pytest.mark.stress, pytest.mark.timeout(1800)]
 
@@ -49,8 +49,8 @@ class LayeredImage(Image):
         return cls(manifest, config, tuple(blobs))
 
     @property
-    def by_digest(self) -> dict[str, bytes]:
-        return super().by_digest | {f"blobs/{made.digest_of(one)}": one for one in self.blobs}
+    def parts(self) -> dict[str, Part]:
+        return super().parts | by_path(*(Part(LAYER, one) for one in self.blobs))
 
 
 def objects(cluster: Cluster, pods: int) -> Iterator[Object]:
