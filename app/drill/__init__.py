@@ -18,5 +18,6 @@ In the node:
 
     `registry_check`       asks the registry as a pull would, and downloads missing layers
     `simulation`           simulates a pull on a new node
+    `new_node`             decides its requests, with the code of an outage
     `copies`               counts the nodes that have each blob
 """

@@ -25,7 +25,7 @@ from app.settings import Settings
 
 @dataclass(frozen=True, slots=True)
 class Simulation:
-    """Simulates pulls. `new_node` returns a new `AccessControl.on_new_node`."""
+    """Simulates pulls. `new_node` calls `AccessControl.on_new_node`."""
 
     settings: Settings
     new_node: Callable[[], tuple[ContentAccess, OnNewNode]]

@@ -185,7 +185,7 @@ class _Collector:
         _limit(self._pods, PODS_MAX, f"{PODS_MAX:,} pods")
         workload, spec = _workload(pod), pod.spec
         has_ended = pod.status.phase in ("Succeeded", "Failed") and workload.kind != "CronJob"
-        if pod.metadata.labels.get("app") == "peerd":
+        if workload.kind == "DaemonSet" and pod.metadata.labels.get("app") == "peerd":  # Any tenant can label a pod.
             self._with_peerd.add(spec.node_name)
             self._retain(spec.node_name)
         if has_ended or pod.metadata.labels.get("app") in _OWN_APPS:

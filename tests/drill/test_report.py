@@ -30,3 +30,9 @@ def test_workload_on_a_node_without_peerd_would_fail(peerd_on: str | None, obsta
     results = Results({Check(pull.image, None): verdict}, {pull: SimulatedPull(obstacle=None, nodes=2)}, [])
     (workload,) = report_of(inventory, results).workloads
     assert (workload.starts, workload.images[0].obstacle) == (obstacle is None, obstacle)
+
+
+def test_label_of_an_ordinary_pod_says_nothing_about_where_peerd_runs() -> None:
+    labelled = owned(pod("other", "reg.test/other:v1", nodeName="node-2"), "StatefulSet", "other", app="peerd")
+    inventory = inventory_of([node(), node("node-2"), pod("web", "reg.test/app:v1"), labelled])
+    assert [pull.lacks_peerd for pulls in inventory.pulls.values() for pull in pulls] == [False]
