@@ -105,11 +105,13 @@ class DryRun(Fallbacks):
         self, request: AccessRequest[Any], key: ContentKey, identity: Identity, known: Knowledge
     ) -> Decision:
         self._is_of_image = request.is_in_registry
-        is_any = identity.authorization == ANY_ACCEPTED
-        client = None if is_any else await self.facts.client_in(request, key, identity, known)
+        client = None if identity.secret == ANY_ACCEPTED else await self.facts.client_in(request, key, identity, known)
         repeat = partial(self._decide_alone, request, key, client, known)
         # The simulation tests the last identity. The others are expected to fail.
-        if isinstance(repeat(), Denied) and identity == request.identities[-1]:
+        is_missing = isinstance(repeat(), Denied) and identity == request.identities[-1]
+        # Without upstream, only another keeper can say that an image was public, and it may soon give up its copy.
+        may_inherit = self._is_of_image and not (self.is_online or self.kept.keeps_as_public(key, request.scope))
+        if is_missing or (may_inherit and identity.secret is None):
             theirs = await self.facts.consult(request, key)
             if client is not None:
                 await self.facts.add_verdicts(request, key, client, theirs)

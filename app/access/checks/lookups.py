@@ -179,8 +179,7 @@ class BlobLookup(ByDigest[Location, Stat, Found]):
         Raises upstream's errors, or SourceLied if the response looks like a login page.
         """
         asked = self._asked(identity, login)
-        request = partial(self._context.upstream.stat, asked)
-        stat = await self._context.stats.ask((asked, identity, login), request)
+        stat = await self._context.stats.ask((asked, identity, login), partial(self._context.upstream.stat, asked))
         if is_page(_seen_for_blob(stat)):
             raise SourceLied(f"upstream answers with {plain_type(stat.media_type or '')} for {asked}")
         return ContentVersion(self.key, stat, stat.size)

@@ -682,6 +682,16 @@ EXAMPLES = {
         _step("pull", "c", None, OPEN, then=1),
         _step("make_public", repository_of(OPEN)),
     ),
+    "deleted-public-image-changes-its-keeper-and-is-made-private": _history(
+        _step("list", ALL, OPEN_INDEX, "x", 1, then=9),
+        _step("delete", OPEN_INDEX, then=5),
+        _step("pin", OPEN_INDEX, then=12),
+        _step("make_private", repository_of(OPEN_INDEX), then=15),
+        pools="yxx",
+        with_credential="a",
+        seed=865272343,
+        tried_in=("502",),
+    ),
     "check-for-pods-times-out": _history(
         _step("delete", OTHER, then=0.5),
         _step("list", "b", OPEN_INDEX, None, None, then=2),
