@@ -148,10 +148,27 @@ class MetadataCache:
 
     async def _commit(self, target: Target, credential: str | None) -> Resolution:
         async def ask() -> Resolution:
-            return Resolution.of_commit(await self._source.commit(target, credential))
+            commit, description = await self._source.resolve(target, credential)
+            if description is not None:
+                await self._note_description(target.description.at(commit), credential, description)
+            return Resolution.of_commit(commit)
 
         name = self._commit_name(target, is_private=credential is not None)
         return await self._resolve(name, target, credential, ask, None)
+
+    async def _note_description(self, target: Target, credential: str | None, description: HubResponse) -> None:
+        """Let the description that has named a commit serve as that commit's description, for `--tag-ttl`.
+
+        It is noted as a trial, so it becomes the node's last known response only when a client requests it. Otherwise
+        `knows_only_response` would keep the next client from waiting for the file list.
+        """
+        is_private = credential is not None
+
+        async def store_description() -> Resolution:
+            return self._store(description.to_bytes(), RESPONSE_TYPE, is_private=is_private)
+
+        name = self._name("response", target, is_private=is_private)
+        await self._resolver.resolve(name, str(target), store_description, credential=credential, is_trial=True)
 
     # Listings
 

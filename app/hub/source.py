@@ -58,7 +58,11 @@ class HubSource:
         self._api = api
 
     async def commit(self, target: Target, authorization: str | None) -> str:
-        """Return the commit to which the target's revision refers.
+        """Return the commit to which the target's revision refers."""
+        return (await self.resolve(target, authorization))[0]
+
+    async def resolve(self, target: Target, authorization: str | None) -> tuple[str, HubResponse | None]:
+        """Return the commit of the target's revision, and the repository's description if the commit was read from it.
 
         If the target is a file, the hub is asked for that file first. That request also tests the client's access.
         Reading the commit from the repository's description would not test it, because the description is public even
@@ -69,11 +73,12 @@ class HubSource:
             if response.status not in (200, 404):
                 raise HubDenied(response)
             if commit := response.headers.get("x-repo-commit"):
-                return commit
+                return commit, None
         # The file may not exist, and not all hubs name the commit then.
-        match parsed((await self.page(target.description, authorization)).body):
+        description = await self.page(target.description, authorization)
+        match parsed(description.body):
             case {"sha": str(commit)} if commit:
-                return commit
+                return commit, description
         raise SourceLied(f"{self.name} names no commit for {target}, so it does not seem to be a model hub")
 
     async def page(self, target: Target, authorization: str | None) -> HubResponse:
