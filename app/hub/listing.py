@@ -7,7 +7,7 @@ This module does no I/O.
 import hashlib
 import json
 import re
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Self
 from urllib.parse import parse_qs, unquote, urlencode
@@ -28,6 +28,8 @@ LISTING_BYTES_MAX = 4 << 20
 JSON. It asks the hub about each requested file instead. The hub sends 1000 entries per page, so a longer list would
 delay a client's first request by many pages."""
 
+_CONFIG = "config.json"
+_PREFERRED_BYTES_MAX = 1 << 20
 _PAGE_ENTRIES = 1000
 _SIZES = range(10**18)
 _CURSOR = re.compile(r"peerd-([0-9]{1,9})")
@@ -121,10 +123,13 @@ class FileListing:
     def sample(self) -> ListedFile | None:
         """The file that is requested to test whether a client may read this repository.
 
-        Files such as a README are skipped, because even a gated repository may give them to all clients. Of the other
-        files, the smallest is chosen, because a mirror may fetch the whole file before it responds. None if there is no
-        other file.
+        Files such as a README are skipped, because even a gated repository may give them to all clients. The sample
+        should be small, because a mirror may fetch the whole file before it responds. A small configuration file is
+        preferred, because `likely_sample` can name it before the list has arrived. Otherwise the smallest file is
+        chosen. None if the repository has only files such as a README.
         """
+        if (path := _configuration(self.files)) is not None and self.files[path].size <= _PREFERRED_BYTES_MAX:
+            return self.files[path]
         files = (file for file in self.files.values() if not is_card(file.path))
         return min(files, key=lambda file: file.size, default=None)
 
@@ -175,6 +180,19 @@ def is_card(path: str) -> bool:
     return _CARD.search(path) is not None
 
 
+def likely_sample(tree: Target, description: Mapping[str, Any]) -> str | None:
+    """Return the path that will probably be the `sample` of a model's file list, or None if there is no good guess.
+
+    `description` is the page that describes the model, which has the paths of its files but not their sizes. It is
+    empty if the page is not at hand. Other repositories get no guess, because a data set's JSON files are often large.
+    """
+    if not tree.repository.startswith("api/models/"):
+        return None
+    if "siblings" not in description:
+        return _CONFIG
+    return _configuration([str(one.get("rfilename")) for one in _objects(description, "siblings")])
+
+
 def has_foreign_cursor(target: Target) -> bool:
     """Return whether the request has a pagination cursor from the hub. peerd understands only its own cursors."""
     return "cursor" in target.options and not _CURSOR.fullmatch(target.options["cursor"])
@@ -182,14 +200,14 @@ def has_foreign_cursor(target: Target) -> bool:
 
 def refs_with(known: Mapping[str, Any], branch: str, commit: str) -> HubResponse:
     """Return the hub's page of branches and tags, `known`, changed so that `branch` points to `commit`."""
-    others = [one for one in _refs(known, "branches") if one.get("name") != branch]
+    others = [one for one in _objects(known, "branches") if one.get("name") != branch]
     branches = [{"name": branch, "ref": f"refs/heads/{branch}", "targetCommit": commit}, *others]
     return HubResponse.of_json({"tags": [], "converts": [], "pullRequests": [], **known, "branches": branches})
 
 
 def commit_in(refs: Mapping[str, Any], revision: str) -> str | None:
     """Return the commit of a branch or tag in the hub's `refs` page, or None if the page does not have it."""
-    for one in (one for kind in ("branches", "tags", "converts") for one in _refs(refs, kind)):
+    for one in (one for kind in ("branches", "tags", "converts") for one in _objects(refs, kind)):
         if revision in (one.get("name"), one.get("ref")) and _ID.fullmatch(commit := str(one.get("targetCommit"))):
             return commit
     return None
@@ -216,8 +234,17 @@ def _is_entry(entry: object) -> bool:
     return isinstance(entry, dict) and isinstance(entry.get("path"), str) and isinstance(entry.get("type"), str)
 
 
-def _refs(refs: Mapping[str, Any], kind: str) -> list[dict[str, Any]]:
-    listed = refs.get(kind)
+def _configuration(paths: Collection[str]) -> str | None:
+    """Return `config.json`, or else the first JSON file of the top directory, such as `model_index.json`, or None."""
+    if _CONFIG in paths:
+        return _CONFIG
+    return min(
+        (path for path in paths if path.endswith(".json") and "/" not in path and not is_card(path)), default=None
+    )
+
+
+def _objects(page: Mapping[str, Any], name: str) -> list[dict[str, Any]]:
+    listed = page.get(name)
     return [one for one in listed if isinstance(one, dict)] if isinstance(listed, list) else []
 
 

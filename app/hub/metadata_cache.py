@@ -25,7 +25,7 @@ from app.content.keyed_hash import KeyedHash
 from app.content.names import Name, Resolution
 from app.errors import SourceLied, UpstreamUnavailable
 from app.hub.formats import LISTING_TYPE, RESPONSE_TYPE, Kind, name_of, revision_of
-from app.hub.listing import FileListing, ListedFile, commit_in
+from app.hub.listing import FileListing, ListedFile, commit_in, likely_sample
 from app.hub.response import HEADER_BYTES_MAX, HubDenied, HubResponse, Streamed
 from app.hub.source import HubSource, NeedsNoToken, NotAList, Unlisted
 from app.hub.target import Target, parse_target
@@ -219,7 +219,7 @@ class MetadataCache:
             listing = self._listings.get(stored.digest) if stored and stored.digest else None
             try:
                 if listing is None:
-                    listing = await self._source.listing(tree, credential)
+                    listing = await self._source.listing(tree, credential, await self._likely_sample(tree, credential))
                 else:
                     await self._source.check_listing(tree, listing, credential)
             except Unlisted as error:
@@ -235,6 +235,13 @@ class MetadataCache:
 
         name = self._name("listing", tree, is_private=is_private)
         return await self._resolve(name, tree, credential, ask, self._ttl_seconds)
+
+    async def _likely_sample(self, tree: Target, credential: str | None) -> str | None:
+        """Return the path that will probably test the access to a commit, without asking the hub."""
+        is_private = credential is not None
+        found = await self._resolver.fresh(self._name("response", tree.description, is_private=is_private), credential)
+        description = await self._read(found, is_private=is_private)
+        return likely_sample(tree, description.fields() if description else {})
 
     def _has(self, stored: Resolution, listing: FileListing, *, is_private: bool) -> bool:
         """Return whether `stored` refers to `listing`, and the cache still has that document."""

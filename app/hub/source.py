@@ -1,12 +1,14 @@
 """Sends requests to a model hub, and interprets its responses."""
 
+import asyncio
 import re
 from collections.abc import AsyncIterator, Mapping
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, closing
 from dataclasses import replace
 from urllib.parse import urlsplit
 
 from app.access.request import Inconclusive
+from app.concurrency.single_flight import mark_retrieved
 from app.content.digest import Digest
 from app.content.json_text import parsed
 from app.content.login_pages import START_BYTES, Seen, is_html, is_page
@@ -17,6 +19,7 @@ from app.hub.listing import ENTRIES_MAX, LISTING_BYTES_MAX, FileListing, ListedF
 from app.hub.response import HubDenied, HubResponse, Streamed
 from app.hub.target import Target, parse_target
 from app.upstream.hub_api import BODY_BYTES_MAX, HubApi, beginning_of, decoded
+from app.upstream.messages import UpstreamResponse
 from app.upstream.transport.body import content_encoding, content_length
 
 _SHA256 = re.compile(r"[0-9a-f]{64}")
@@ -30,6 +33,10 @@ through Xet."""
 _ABOUT_REPOSITORIES = ("api/models", "api/datasets", "api/spaces", "api/kernels")
 _EDITED_BYTES_MAX = 1 << 20
 
+EARLY_TEST_SECONDS = 1.0
+"""An access test that was sent together with the request for a file list is repeated if the list takes longer than
+this. A verdict is reused from the list's arrival on, so a slow list would otherwise delay a revocation."""
+
 
 class Unlisted(PeerdError):
     """No usable list of the commit's files is available, so the hub must be asked for the single file or page."""
@@ -41,6 +48,47 @@ class NeedsNoToken(Unlisted, Inconclusive):
 
 class NotAList(Unlisted):
     """The hub has sent status 200, but no file list. It may not support file lists, or be under maintenance."""
+
+
+class _AccessTest:
+    """Sends the `HEAD` requests that test a credential at one repository, side by side.
+
+    `close` cancels the requests whose responses were not needed.
+    """
+
+    def __init__(self, api: HubApi, url: str, authorization: str | None) -> None:
+        self.authorization = authorization
+        self._api = api
+        self._url = url
+        self._file: Target | None = None
+        self._sent_at = 0.0
+        self._requests: dict[str | None, asyncio.Task[UpstreamResponse]] = {}
+
+    def begin(self, file: Target) -> None:
+        """Request a file with the credential and anonymously, unless these requests have just been sent."""
+        loop = asyncio.get_running_loop()
+        if file == self._file and loop.time() - self._sent_at <= EARLY_TEST_SECONDS:
+            return
+        self.close()
+        self._file = file
+        self._sent_at = loop.time()
+        for authorization in dict.fromkeys((self.authorization, None)):
+            request = loop.create_task(self._api.ask("HEAD", f"{self._url}/{file}", authorization), name="test access")
+            request.add_done_callback(mark_retrieved)
+            self._requests[authorization] = request
+
+    async def response(self) -> UpstreamResponse:
+        """Return the response to the credential, for the file that was last passed to `begin`."""
+        return await self._requests[self.authorization]
+
+    async def denies_anonymous(self) -> bool:
+        """Return whether the hub denies that file to an anonymous request."""
+        received = await self._requests[None]
+        return HubResponse.of(received.status, received.headers, b"").is_denial
+
+    def close(self) -> None:
+        for request in self._requests.values():
+            request.cancel()
 
 
 class HubSource:
@@ -95,23 +143,31 @@ class HubSource:
             raise SourceLied(f"{self.name}/{target} is not JSON, so this does not seem to be a model hub") from error
         return response
 
-    async def listing(self, tree: Target, authorization: str | None) -> FileListing:
+    async def listing(self, tree: Target, authorization: str | None, likely_sample: str | None = None) -> FileListing:
         """Return the list of a commit's files, if the hub lets this credential read those files.
 
         Even a repository that restricts its files may have a public file list. So access is tested by requesting one of
-        the files. If there is a token, the file is requested again without it, to find out whether the token was
-        needed.
+        the files. If there is a token, the file is also requested without it, to find out whether the token was needed.
+
+        The file at the path `likely_sample` is requested together with the list, which saves a round trip. Its response
+        is ignored unless the list then has that file as its `sample`.
 
         Raises:
             Unlisted: the hub has no usable file list, the list is too long, or no file is suitable for the test.
             NeedsNoToken: there is a token, but the hub does not deny the file to an anonymous request.
         """
+        with closing(_AccessTest(self._api, self.url, authorization)) as test:
+            if likely_sample is not None:
+                test.begin(tree.file(likely_sample))
+            return await self._tested_listing(tree, test)
+
+    async def _tested_listing(self, tree: Target, test: _AccessTest) -> FileListing:
         listing = FileListing([])
         size = 0
         is_checked = False
         page = tree
         while True:
-            response = await self._list(page, authorization)
+            response = await self._list(page, test.authorization)
             try:
                 count = len(listing)
                 listing = listing + FileListing(parsed(response.body))
@@ -119,7 +175,7 @@ class HubSource:
             except ValueError as error:
                 raise NotAList(f"{tree} is not a list of files") from error
             if not is_checked and listing.sample is not None:
-                await self._check_access(tree.file(listing.sample.path), listing.sample, authorization)
+                await self._check_access(tree.file(listing.sample.path), listing.sample, test)
                 is_checked = True
             if response.is_masked or size > LISTING_BYTES_MAX:
                 break
@@ -137,7 +193,8 @@ class HubSource:
         """Test again whether the hub lets a credential read the files of a known list. Raises as `listing` does."""
         if listing.sample is None:
             raise Unlisted(f"{tree} has only public files")
-        await self._check_access(tree.file(listing.sample.path), listing.sample, authorization)
+        with closing(_AccessTest(self._api, self.url, authorization)) as test:
+            await self._check_access(tree.file(listing.sample.path), listing.sample, test)
 
     async def _list(self, page: Target, authorization: str | None) -> HubResponse:
         """Return one page of a file list. Raises HubDenied for a denial, and Unlisted for other error responses."""
@@ -150,7 +207,7 @@ class HubSource:
             raise Unlisted(f"the hub answers {response.status} for {page.repository}")
         return response
 
-    async def _check_access(self, file: Target, listed: ListedFile, authorization: str | None) -> None:
+    async def _check_access(self, file: Target, listed: ListedFile, test: _AccessTest) -> None:
         """Test a credential by requesting one file of the hub's file list.
 
         Raises:
@@ -158,14 +215,15 @@ class HubSource:
             Unlisted: the hub does not send the file.
             NeedsNoToken: there is a token, but the hub does not deny the file to an anonymous request.
         """
-        received = await self._api.ask("HEAD", f"{self.url}/{file}", authorization)
+        test.begin(file)
+        received = await test.response()
         response = HubResponse.of(received.status, received.headers, b"")
         if response.is_denial:
             raise HubDenied(response)
         seen = Seen(received.headers.get("Content-Type"), is_expected=_etag(received.headers) == listed.etag or None)
-        if response.status != 200 or (is_page(seen) and not await self._sends(file, listed, authorization)):
+        if response.status != 200 or (is_page(seen) and not await self._sends(file, listed, test.authorization)):
             raise Unlisted(f"the hub does not give {file}, which it lists")
-        if authorization is not None and not (await self._ask("HEAD", file, None)).is_denial:
+        if test.authorization is not None and not await test.denies_anonymous():
             raise NeedsNoToken(f"{file} is public")
 
     async def _sends(self, file: Target, listed: ListedFile, authorization: str | None) -> bool:
