@@ -6,13 +6,9 @@ of only some. `python -m bench.rollout`; exits with 1 if a goal is missed.
 """
 
 import argparse
-import gzip
-import io
 import os
 import statistics
 import sys
-import sysconfig
-import tarfile
 import tempfile
 import time
 from collections.abc import Iterator
@@ -21,12 +17,13 @@ from functools import partial
 from pathlib import Path
 
 from bench.containerd import COPIES_MAX, MIB
+from bench.real_files import compressed_layer, image_of_compressed, real_files
 from bench.report import check, median_and_range, print_table
 from tests.containerd.daemon import Containerd
 from tests.containerd.fleet import REGISTRY_NAME, Fleet, Machine, running_fleet
 from tests.containerd.kubelet import pull_image
 from tests.containerd.releases import containerd_2
-from tests.support.oci import OciImage, build_image, image_of
+from tests.support.oci import OciImage, build_image
 
 LAYERS = 4
 FILE_BYTES_MIN = 64 << 10
@@ -143,23 +140,8 @@ def has_no_lease(machine: Machine) -> bool:
 
 def real_image(size: int) -> OciImage:
     """An image of this Python's packages and of system files, with about `size` compressed bytes."""
-    files = (
-        Path(folder, name)
-        for root in (sysconfig.get_path("purelib"), "/usr/lib", "/usr/share")
-        for folder, _, names in os.walk(root)
-        for name in sorted(names)
-    )
-    readable = (file for file in files if file.is_file() and os.access(file, os.R_OK))
-    chosen = (file for file in readable if FILE_BYTES_MIN <= file.stat().st_size < size // 32)
-    blobs = []
-    for _ in range(LAYERS):
-        blob = io.BytesIO()
-        with gzip.open(blob, "wb", compresslevel=1) as stream, tarfile.open(fileobj=stream, mode="w") as archive:
-            archive.dereference = True
-            while blob.tell() < size // LAYERS:
-                archive.add(next(chosen))
-        blobs.append(blob.getvalue())
-    return image_of([gzip.decompress(blob) for blob in blobs], label="rollout", compressed=blobs)
+    files = real_files(FILE_BYTES_MIN, size // 32)
+    return image_of_compressed([compressed_layer(files, size // LAYERS) for _ in range(LAYERS)], "rollout")
 
 
 if __name__ == "__main__":
