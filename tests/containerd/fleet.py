@@ -210,7 +210,7 @@ def running_fleet(
     `options` are for all nodes, and `own` has options of single nodes. Nodes in `by_api` read containerd's blobs only
     through its API. `containerd` creates the containerd for a host and its folder of mirror files. `etc_hosts` as in
     `Host`. `peerd` is the program of another version. Machines reach the registry at `registry_port` of its host, where
-    the caller may run a relay.
+    the caller may run a relay. Nodes may then use all ports of that host, for the relay's token server and store.
     """
     with ExitStack() as stack:
         net = stack.enter_context(network())
@@ -223,6 +223,8 @@ def running_fleet(
         }
         tls_options = certificates(folder / "certs", hosts)
         join = ("--join", f"{hosts['a'].address}:5002")
+        if registry_port != REGISTRY_PORT:
+            options = (*options, "--upstream-allow", f"{registry.host.address}:*")
         machines = []
         for name, host in hosts.items():
             node_options = [*tls_options[name], *join, *options, *(own or {}).get(name, ())]

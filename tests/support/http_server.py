@@ -40,6 +40,10 @@ class Server(ThreadingHTTPServer):
             self.socket.shutdown(socket.SHUT_RDWR)
         self._accepting.join()
         self.server_close()
+        self.close_connections()
+
+    def close_connections(self) -> None:
+        """Close all connections that are open now."""
         for connection in list(self._connections):
             with suppress(OSError):  # The connection may have been closed.
                 connection.shutdown(socket.SHUT_RDWR)
