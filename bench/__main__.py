@@ -27,6 +27,7 @@ HERE = Path(__file__).parent
 PAGES = (HERE.parent / "docs" / "benchmarks.md", HERE.parent / "docs" / "development" / "measurements.md")
 
 BENCHMARKS = {
+    "everyday": "an ordinary image and its update, from a distant registry with tokens and redirects",
     "at_once": "four containerds that pull the same image at the same time",
     "flashcrowd": "eight nodes that pull the same image at the same time",
     "crowds": "up to 40 nodes that pull the same image, and are short of CPU time",
@@ -60,7 +61,7 @@ OPTIONS = {
 }
 """The part of the longest benchmarks that the page shows."""
 
-WITH_SPEGEL = ("at_once", "cloud", "containerd", "small_image", "busy_node")
+WITH_SPEGEL = ("everyday", "at_once", "cloud", "containerd", "small_image", "busy_node")
 """The benchmarks that take `--spegel`. Without it, their tables in the page stay as they are."""
 
 COMPARING = (

@@ -1,6 +1,7 @@
 """Measures containerd's pulls without a mirror, with Spegel and with peerd in turn, and prints them as one table."""
 
 import argparse
+import math
 import signal
 from collections import defaultdict
 from collections.abc import Callable, Iterator
@@ -15,7 +16,7 @@ from tests.support.oci import OciImage
 from tests.support.releases import program_of
 
 NO_MIRROR, SPEGEL, PEERD, OTHER = "no mirror", "Spegel", "peerd", "other version"
-FIRST, PEER = "first node", "from a peer"
+FIRST, PEER, SECOND = "first node", "from a peer", "second node"
 
 PEER_COPIES_MAX = 0.05
 """The copies that the registry may send for a pull from a peer."""
@@ -61,7 +62,7 @@ class Comparison:
                     with mirror(machines, registry_port) as cluster:
                         for row, pull in scenario(cluster, name):
                             self._rows[row][name].append(pull)
-                            print(f"{row}, {name}: {pull.seconds:.2f} s, {pull.copies:.2f} copies", flush=True)
+                            print(f"{row}, {name}: {self._time(row, pull)}, {pull.copies:.2f} copies", flush=True)
         except Missing as error:
             raise SystemExit(f"cannot measure on this machine: {error}") from error
 
@@ -77,14 +78,16 @@ class Comparison:
         """Print the table. Return False if a mirror did not use its peer, so that the times compare something else."""
         for row in self._rows if OTHER in self._mirrors else ():
             ours, other = self.median(row), self.median(row, OTHER)
-            time, cpu = ours.seconds / other.seconds, ours.cpu_seconds / other.cpu_seconds
-            print(f"{row}, relative to the other version: time {time:.2f}, CPU time {cpu:.2f}")
+            time = ours.seconds / other.seconds
+            cpu = ours.cpu_seconds / other.cpu_seconds if other.cpu_seconds else math.nan
+            theirs = self._time(row, other)
+            print(f"{row}, relative to the other version's {theirs}: time {time:.2f}, CPU time {cpu:.2f}")
         shown = [name for name in (SPEGEL, PEERD) if name in self._mirrors]
         titles = [f"{SPEGEL} {spegel_version(self._spegel)}", PEERD] if self._spegel else shown
         columns = "pull", NO_MIRROR, *titles, "peerd's ratio"
         columns += (*(f"copies with {name}" for name in shown), *(f"CPU time of {name}" for name in shown))
         print_table(columns, [self._cells(row, shown) for row in self._rows])
-        from_peers = [(row, name) for row in self._rows if row.endswith(PEER) for name in shown]
+        from_peers = [(row, name) for row in self._rows if row.endswith((PEER, SECOND)) for name in shown]
         copies = max((self.median(row, name).copies for row, name in from_peers), default=0.0)
         return not from_peers or check("copies for a pull from a peer", copies, at_most=PEER_COPIES_MAX)
 
@@ -92,11 +95,16 @@ class Comparison:
         pulls = [self.median(row, name) for name in mirrors]
         return (
             row,
-            *(f"{one.seconds:#.3g} s" for one in (self.median(row, NO_MIRROR), *pulls)),
+            *(self._time(row, one) for one in (self.median(row, NO_MIRROR), *pulls)),
             f"{self.ratio(row):.2f}",
             *(f"{one.copies:.2f}" for one in pulls),
             *map(_cpu_time, pulls),
         )
+
+    def _time(self, row: str, pull: Pull) -> str:
+        """Format a pull's time, and in brackets its requests if they are counted in this row."""
+        has_requests = self.median(row, NO_MIRROR).requests > 0
+        return f"{pull.seconds:#.3g} s" + (f" ({pull.requests:g})" if has_requests else "")
 
 
 def _cpu_time(pull: Pull) -> str:

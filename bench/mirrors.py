@@ -49,12 +49,14 @@ class Pull(NamedTuple):
     """Pulls on some machines at once. `seconds` is the slowest, and `copies` is what the registry sent for all.
 
     `cpu_seconds` is the mean CPU time of these machines' mirrors, and `peer_cpu_seconds` the sum of the other mirrors.
+    `requests` is what a relay in front of the registry has counted, and 0 without a relay.
     """
 
     seconds: float
     copies: float
     cpu_seconds: float
     peer_cpu_seconds: float
+    requests: float = 0
 
 
 @dataclass(frozen=True)
@@ -73,20 +75,27 @@ class Cluster:
             self.registry.host.limit(registry_mbit_per_s, both_ways=True)
 
     def pull(
-        self, image: OciImage, machines: Sequence[Machine], during: AbstractContextManager[object] | None = None
+        self,
+        image: OciImage,
+        machines: Sequence[Machine],
+        during: AbstractContextManager[object] | None = None,
+        *,
+        secret: tuple[str, str] | None = None,
     ) -> Pull:
         """Pull and unpack an image on these machines at once, as kubelets do, within the context `during`.
 
-        CPU time counts until the mirrors have finished with the image, so that no work is put off beyond it.
+        `secret` is the user and the password of a pull secret. CPU time counts until the mirrors have finished with the
+        image, so that no work is put off beyond it.
         """
         name = self.registry.publish(image, "bench/app", tag=image.target.hex)
         others = [machine for machine in self.machines if machine not in machines]
         os.sync()  # No pull includes the write-back of an earlier one.
         sent = self.registry.sent(image)
+        user, password = secret or (None, "")
         with during or nullcontext(), ThreadPoolExecutor(len(machines)) as threads:
             own_cpu, peer_cpu = _cpu_seconds(machines), _cpu_seconds(others)
             began = time.monotonic()
-            list(threads.map(lambda machine: pull_image(machine.containerd.socket, name), machines))
+            list(threads.map(lambda machine: pull_image(machine.containerd.socket, name, user, password), machines))
             seconds = time.monotonic() - began
         self._settle([machine.host for machine in machines])
         result = Pull(
