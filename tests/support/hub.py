@@ -140,6 +140,8 @@ class _Refused(Exception):
 
 
 class _Handler(Handler):
+    disable_nagle_algorithm = True  # Otherwise, a small body waits 40 ms for the acknowledgement of its headers.
+
     def respond(self) -> None:
         hub, self.sent_body = self.server.owner, self.rfile.read(int(self.headers.get("Content-Length") or 0))
         self.token = self.headers.get("Authorization", "").removeprefix("Bearer ") or None

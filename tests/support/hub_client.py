@@ -7,6 +7,7 @@ import json
 import os
 import subprocess
 import sys
+import time
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -83,12 +84,14 @@ class Call:
     """A call in progress."""
 
     process: subprocess.Popen[bytes]
+    seconds: float = 0.0
+    """How long the call took, without the start of the process. `result` sets it."""
 
     def result(self) -> Any:
         """Wait for the result of the call. Raises ClientError."""
         output, errors = self.process.communicate()
         assert self.process.returncode == 0, errors.decode()
-        returned, raised = json.loads(output.splitlines()[-1])
+        returned, raised, self.seconds = json.loads(output.splitlines()[-1])
         if raised is not None:
             raise ClientError(*raised)
         return returned
@@ -104,11 +107,13 @@ def main() -> None:
     import huggingface_hub
 
     call, arguments = sys.argv[1:]
+    function = getattr(huggingface_hub, call)  # This imports the function's module.
+    began = time.monotonic()
     try:
-        outcome = getattr(huggingface_hub, call)(**json.loads(arguments)), None
+        outcome = function(**json.loads(arguments)), None
     except Exception as error:
         outcome = None, (type(error).__name__, str(error))
-    print(json.dumps(outcome))
+    print(json.dumps([*outcome, time.monotonic() - began]))
 
 
 if __name__ == "__main__":
