@@ -11,10 +11,14 @@ the result. `--against OTHER` measures another version in turn with this one. `p
 if the slowest node of a flash crowd took more than 1.35 times as long as a single client without peerd, the slowest of
 a rolling update more than 1.05 times, or if upstream sent more than 1.05 copies. The time of a flash crowd counts
 without the unavoidable work of its nodes (`reference`). `--picture FILE` draws the download rate of each node.
+
+For images, clients follow the `hosts.toml` that their node has written: its mirror listener with TLS, then the
+registry, and then the mirror listener again.
 """
 
 import argparse
 import json
+import shutil
 import statistics
 import subprocess
 import sys
@@ -37,7 +41,7 @@ from bench.servers import cpu_seconds, peak_mib
 from tests.containerd.fleet import REGISTRY_PORT, RegistryHost, running_registry_host
 from tests.containerd.network import Host, network
 from tests.support.blob_store import BlobStore, running_blob_store
-from tests.support.client import BLOBS_AT_ONCE, Client, at_url, in_registry
+from tests.support.client import BLOBS_AT_ONCE, Client, at_url, in_registry, read_hosts_toml
 from tests.support.hosted import DOOR, running_hosted_nodes
 from tests.support.oci import OciImage, image_of, random_layer
 from tests.support.releases import program_of
@@ -71,8 +75,8 @@ class Crowd:
     Attributes:
         seconds: duration for each node.
         copies: how often upstream sent the content.
-        past_nodes: the part that clients requested directly from upstream because a node did not answer; all of it
-            without nodes.
+        past_nodes: the part that clients requested directly from upstream because a node was late or responded with
+            an error; all of it without nodes. `copies` includes this part.
         busy: CPU use of this machine (`processors.Shares`).
         cpu_seconds: CPU time of the nodes.
         received: bytes on the links of the nodes, including frame headers.
@@ -110,6 +114,12 @@ class World:
     upstream: Host
     registry: RegistryHost
     store: BlobStore
+    hosts_dirs: Path
+    """Has a folder for each node's `hosts.toml` files."""
+
+    def hosts_toml(self, node: str) -> Path:
+        """Return the file in which a node lists itself as the registry's mirror."""
+        return self.hosts_dirs / node / REGISTRY_NAME / "hosts.toml"
 
 
 @dataclass(frozen=True)
@@ -201,7 +211,12 @@ def running_cluster(
     folder.mkdir()
     options = ["--registry", f"{REGISTRY_NAME}=http://{world.upstream.address}:{port}"]
     options += ["--upstream-allow", f"{world.upstream.address}:*", "--log-level", "warning", *more]
-    with running_hosted_nodes(folder, world.hosts, *options, membership="serf", program=program) as nodes:
+    options += ["--hosts", REGISTRY_NAME]
+    shutil.rmtree(world.hosts_dirs, ignore_errors=True)  # Another version may have written them.
+    own = {name: ("--hosts-dir", str(world.hosts_dirs / name)) for name in world.hosts}
+    with running_hosted_nodes(folder, world.hosts, *options, own=own, membership="serf", program=program) as nodes:
+        for name, node in nodes.items():
+            node.program.wait_until(world.hosts_toml(name).exists, "with its hosts.toml")
         yield [node.program.pid for node in nodes.values()]
 
 
@@ -217,7 +232,8 @@ def running_world(folder: Path, nodes: int, link: int | None, upstream_link: int
                 host.limit(mbit_per_s, both_ways=True)
         registry = stack.enter_context(running_registry_host(folder / "registry", upstream))
         (folder / "store").mkdir()
-        yield World(hosts, upstream, registry, stack.enter_context(running_blob_store(folder / "store", upstream)))
+        store = stack.enter_context(running_blob_store(folder / "store", upstream))
+        yield World(hosts, upstream, registry, store, folder / "certs.d")
 
 
 def published(world: World, name: str, mib: int, layers: int = LAYERS) -> Published:
@@ -282,7 +298,12 @@ def crowd(world: World, want: Want, nodes: Sequence[int], hosts: Mapping[str, Ho
     like_containerd = partial(
         Client, head_seconds=HEAD_SECONDS, body_seconds=BODY_SECONDS, may_node_be_late=True, agent="containerd/2"
     )
-    clients = {name: like_containerd(host, node, known=known) for name, host in hosts.items()}
+    clients = {
+        name: like_containerd(
+            host, node, known=known, hosts_toml=read_hosts_toml(world.hosts_toml(name)) if nodes else ()
+        )
+        for name, host in hosts.items()
+    }
 
     def run(names: Sequence[str]) -> None:
         for name in names:

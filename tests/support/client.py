@@ -4,18 +4,22 @@ If the node answers 404 or 5xx, or does not answer, the client falls back to the
 repeats the request five times. If a body ends early with an
 orderly close, the client resumes at the same byte with `Range`, and asks the node first again. It fails if a connection
 is reset, or if a mirror's response would also make containerd fail. It downloads up to three blobs of an image in
-parallel.
+parallel. With a node's `hosts.toml`, it uses that file's servers, headers and TLS.
 """
 
 import hashlib
 import json
+import ssl
 import threading
 import time
-from collections.abc import Callable, Iterator, Mapping
+import tomllib
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from dataclasses import dataclass, field
 from functools import partial
+from pathlib import Path
+from urllib.parse import urlsplit
 
 from app.content.byte_range import ByteRange
 from tests.containerd.network import Host
@@ -27,6 +31,9 @@ FRUITLESS_MAX = 3
 
 REPETITIONS_MAX = 5
 """How often the client repeats a request after the status 408."""
+
+HANDSHAKE_SECONDS = 10.0
+"""containerd's timeout for a TLS handshake."""
 
 PIECE_BYTES = 256 << 10
 
@@ -53,6 +60,16 @@ class Place:
     at_node: str
     origin: Address
     at_origin: str
+
+
+@dataclass(frozen=True)
+class HostEntry:
+    """A server that the client asks, with the settings of its entry in a `hosts.toml`."""
+
+    address: Address
+    is_node: bool
+    headers: Mapping[str, str] = field(default_factory=dict)
+    tls: ssl.SSLContext | None = None
 
 
 @dataclass
@@ -106,6 +123,8 @@ class Client:
     """Whether the client falls back instead if the node's head is overdue, as containerd does since 2.3."""
     agent: str = "tests"
     """Its User-Agent. With containerd's, `--mirror-timeout` applies to it."""
+    hosts_toml: Sequence[HostEntry] = ()
+    """The servers that it asks for images, in place of `node` and the origin (`read_hosts_toml`)."""
 
     def pull(self, place_of: Callable[[str], Place], tag: str, target: str, held: set[str]) -> None:
         """Pull an image whose index must have the digest `target`.
@@ -186,19 +205,20 @@ class Client:
         """The first successful response: its connection, its head, and whether it comes from the node."""
         asked = "" if not start and stop is None else f"bytes={start}-{'' if stop is None else stop - 1}"
         headers = {"Accept": _ACCEPT, "User-Agent": self.agent, **({"Range": asked} if asked else {})}
-        endpoints: list[tuple[Address, str]] = [(self.node, place.at_node)] if self.node is not None else []
-        endpoints.append((place.origin, place.at_origin))
+        attempts = self._attempts(place)
         why: object = None
         repetitions = 0
-        while endpoints:
-            address, target = endpoints.pop(0)
-            of_node = address == self.node
+        while attempts:
+            entry, target = attempts.pop(0)
+            of_node = entry.is_node
             began = time.monotonic()
             with ExitStack() as stack:
                 try:
-                    wire = stack.enter_context(self.host.inside(partial(Wire, *address)))
+                    wire = stack.enter_context(self.host.inside(partial(Wire, *entry.address)))
+                    if entry.tls is not None:
+                        wire.start_tls(entry.tls, entry.address[0], HANDSHAKE_SECONDS)
                     wire.allow_silence(self.head_seconds)
-                    head = wire.begin(target, method=method, headers=headers)
+                    head = wire.begin(target, method=method, headers={**headers, **entry.headers})
                 except TimeoutError as error:
                     if of_node and not self.may_node_be_late:
                         raise ClientFailed(f"{target}: the node does not answer") from error
@@ -213,11 +233,21 @@ class Client:
                         return wire, head, of_node
                     why = head.status
                     if head.status == 408 and (repetitions := repetitions + 1) <= REPETITIONS_MAX:
-                        endpoints.insert(0, (address, target))
+                        attempts.insert(0, (entry, target))
                         continue
+            repetitions = 0
             if of_node:
                 self.tally.add(turned_to_origin=1)
         raise OriginAway(f"{place.at_origin}: {why}")
+
+    def _attempts(self, place: Place) -> list[tuple[HostEntry, str]]:
+        """The servers that the client asks in turn, each with its request target."""
+        entries = [HostEntry(place.origin, is_node=False)]
+        if self.hosts_toml and place.at_node.startswith("/v2/"):
+            entries = list(self.hosts_toml)
+        elif self.node is not None:
+            entries.insert(0, HostEntry(self.node, is_node=True))
+        return [(entry, place.at_node if entry.is_node else place.at_origin) for entry in entries]
 
     @staticmethod
     def _check(target: str, head: Head, asked: str, start: int, *, of_node: bool) -> None:
@@ -233,6 +263,22 @@ class Client:
             raise ClientFailed(f"{target}: answered {head.status} to {asked or 'a request without a range'}")
         if asked and not head.headers["content-range"].startswith(f"bytes {start}-"):
             raise ClientFailed(f"{target}: answered {head.headers['content-range']} to {asked}")
+
+
+def read_hosts_toml(path: Path) -> list[HostEntry]:
+    """The servers of a `hosts.toml` that only peerd has written, in containerd's order: the hosts, then `server`."""
+    settings = tomllib.loads(path.read_text())
+    entries = []
+    for url, table in (*settings["host"].items(), (settings["server"], {})):
+        parts = urlsplit(url)
+        address = str(parts.hostname), parts.port or (443 if parts.scheme == "https" else 80)
+        tls = None
+        if parts.scheme == "https":
+            tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+            tls.load_verify_locations(path.parent / table["ca"])
+        headers = {"Host": parts.netloc, **table.get("header", {})}
+        entries.append(HostEntry(address, url != settings["server"], headers, tls))
+    return entries
 
 
 def in_registry(origin: Address, name: str, repository: str) -> Callable[[str], Place]:

@@ -3,6 +3,7 @@
 import io
 import re
 import socket
+import ssl
 from collections.abc import Mapping
 from dataclasses import dataclass
 from enum import Enum
@@ -55,6 +56,14 @@ class Wire:
     def allow_silence(self, seconds: float) -> None:
         """Replace SILENCE_SECONDS_MAX from now on."""
         self._socket.settimeout(seconds)
+
+    def start_tls(self, context: ssl.SSLContext, server_name: str, seconds_max: float) -> None:
+        """Continue with TLS. Raises TimeoutError if the whole handshake takes longer than `seconds_max`."""
+        silence_seconds = self._socket.gettimeout()
+        self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)  # A request follows the handshake at once.
+        self._socket.settimeout(seconds_max)
+        self._socket = context.wrap_socket(self._socket, server_hostname=server_name)
+        self._socket.settimeout(silence_seconds)
 
     def __enter__(self) -> Self:
         return self
