@@ -9,7 +9,10 @@ that version. In the crowd `one-core`, nodes, clients and the registry share one
 crowds with holders, further nodes have pulled the image before. In `slow-holder`, that node then sends slowly.
 
 `--quota CORES` slows the nodes further, with one CPU limit for all of them together. A crowd may then take any time
-too. In both cases, no round may cost more than 1.2 copies.
+too. In both cases, no round may cost more than two copies, including what clients fetch from the registry.
+
+In the crowd `starved`, each node has a CPU limit of a tenth of a core, and the registry is slow. The same clients also
+pull without a mirror, in turn, and must not be faster that way.
 
 Each node gets the chart's liveness probe meanwhile. A crowd misses its goal if the kubelet would have restarted a node
 in any round.
@@ -29,7 +32,17 @@ from functools import partial
 from pathlib import Path
 
 from bench.cpu_groups import cpu_group
-from bench.flashcrowd import MIB, Crowd, crowd, print_comparison, published, pull, running_cluster, running_world
+from bench.flashcrowd import (
+    MIB,
+    Crowd,
+    crowd,
+    middle,
+    print_comparison,
+    published,
+    pull,
+    running_cluster,
+    running_world,
+)
 from bench.liveness import Probe, Results, probing
 from bench.reference import unavoidable_seconds
 from bench.report import check, print_table
@@ -41,7 +54,7 @@ from tests.support.wire import Wire
 
 @dataclass(frozen=True)
 class Case:
-    """Links are in Mbit/s, sizes in MiB, and the `quota` of all nodes together in cores.
+    """Links are in Mbit/s, sizes in MiB, and the `quota` of all nodes together and `node_quota` of each in cores.
 
     `multiple_max` is the goal for the time less the unavoidable work, relative to the time that a node's link needs.
     """
@@ -59,14 +72,16 @@ class Case:
     has_cells: bool = False
     has_one_core: bool = False
     quota: float | None = None
+    node_quota: float | None = None
 
 
 @dataclass(frozen=True)
 class Measured:
-    """A crowd, and the liveness probes of its nodes."""
+    """A crowd, and the liveness probes of its nodes. With `node_quota`, `direct` is the same crowd without a mirror."""
 
     crowd: Crowd
     probes: Sequence[Results]
+    direct: Crowd | None = None
 
     @property
     def failed_probes(self) -> int:
@@ -95,9 +110,10 @@ CASES = {
     "cells": Case(24, 16, 40, 64, multiple_max=3.0, copies_max=1.1, has_cells=True),
     "40": Case(40, 8, 40, 48, multiple_max=3.0, copies_max=1.1),
     "one-core": Case(32, 8, 40, 48, has_one_core=True),
+    "starved": Case(8, 100, 80, 48, rounds=3, node_quota=0.1),
 }
 MIXED_COPIES_MAX = 1.3
-STARVED_COPIES_MAX = 1.2
+STARVED_COPIES_MAX = 2.0
 GOSSIP_SECONDS = 3.0
 """Until all nodes know what the holders have."""
 
@@ -126,6 +142,8 @@ def main() -> int:
     is_met = True
     for name in arguments.cases or CASES:
         case = replace(CASES[name], rounds=arguments.rounds or CASES[name].rounds, quota=arguments.quota)
+        if case.quota is not None:  # A process can be in only one cgroup.
+            case = replace(case, node_quota=None)
         try:
             ours, *others = in_turn(case, programs, arguments.half, probe)
         except Missing as error:
@@ -134,7 +152,7 @@ def main() -> int:
             rows.append((title(case), "a client failed", *[""] * (len(COLUMNS) - 2)))
             is_met = False
             continue
-        rows.append(row(case, median(case, ours)))
+        rows += rows_of(case, median(case, ours))
         is_met &= all(list(goals(case, ours, probe, is_mixed=arguments.half is not None)))
         for other in filter(None, others):
             print_comparison([one.crowd for one in ours], [one.crowd for one in other])
@@ -150,7 +168,9 @@ def in_turn(case: Case, programs: Sequence[Path | None], half: Path | None, prob
             name = "other version:" if program else "peerd:"
             try:
                 rounds.append(measure(case, program, half, probe))
-                print(name, *row(case, rounds[-1]), sep="  ", flush=True)
+                for cells in rows_of(case, rounds[-1]):
+                    print(name, *cells, sep="  ", flush=True)
+                print(name, f"{rounds[-1].crowd.past_nodes:.2f} copies bypassed the nodes", flush=True)
             except RuntimeError as error:
                 print(name, error, flush=True)
     for name, rounds in zip(("peerd", "the other version"), results, strict=False):
@@ -161,7 +181,9 @@ def in_turn(case: Case, programs: Sequence[Path | None], half: Path | None, prob
 def goals(case: Case, rounds: Sequence[Measured], probe: Probe, *, is_mixed: bool) -> Iterator[bool]:
     """Print each goal of a crowd, and yield whether it is met."""
     result = median(case, rounds)
-    if case.quota is None and not case.has_one_core:
+    if result.direct is not None:
+        yield check("time relative to no mirror", result.crowd.slowest / result.direct.slowest, at_most=1.0)
+    elif case.quota is None and not case.has_one_core:
         if case.link is not None:
             seconds = result.crowd.slowest - unavoidable_seconds(case.nodes * case.size * MIB, is_cached=True)
             yield check("net time relative to the link", multiple(case, seconds), at_most=case.multiple_max)
@@ -172,9 +194,11 @@ def goals(case: Case, rounds: Sequence[Measured], probe: Probe, *, is_mixed: boo
 
 
 def median(case: Case, rounds: Sequence[Measured]) -> Measured:
-    """Return the crowd of the median round, with the probes of all rounds."""
+    """Return the crowd of the median round, with the probes of all rounds and the median crowd without a mirror."""
     crowds = sorted((one.crowd for one in rounds), key=lambda one: one.slowest if case.link else one.cpu_seconds)
-    return Measured(crowds[len(crowds) // 2], [results for one in rounds for results in one.probes])
+    probes = [results for one in rounds for results in one.probes]
+    direct = [one.direct for one in rounds if one.direct is not None]
+    return Measured(crowds[len(crowds) // 2], probes, middle(direct) if direct else None)
 
 
 def measure(case: Case, program: Path | None, half: Path | None, probe: Probe) -> Measured:
@@ -183,6 +207,9 @@ def measure(case: Case, program: Path | None, half: Path | None, probe: Probe) -
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="peerd-bench-")))
         world = stack.enter_context(running_world(folder, case.holders + case.nodes, case.link, case.upstream))
         small, image = published(world, "former", 1), published(world, "image", case.size, case.layers)
+        direct = None
+        if case.node_quota is not None and program is None:
+            direct = crowd(world, pull(world, published(world, "direct", case.size, case.layers)), [], world.hosts)
         program = program or launcher(folder, case, half)
         options = ("--metrics-addr", f"127.0.0.1:{probe.port}")
         pids = stack.enter_context(running_cluster(folder / "nodes", world, program, *options))
@@ -198,18 +225,28 @@ def measure(case: Case, program: Path | None, half: Path | None, probe: Probe) -
         if case.has_one_core:  # Only now, because so many nodes would need minutes to start.
             stack.enter_context(on_one_core())
         if case.quota is not None:
-            group = stack.enter_context(cpu_group())
-            group.limit(case.quota)
+            stack.enter_context(limited(pids, case.quota))
+        if case.node_quota is not None:
             for pid in pids:
-                group.add(pid)
+                stack.enter_context(limited([pid], case.node_quota))
         connect = partial(Wire, "127.0.0.1", probe.port)
         probes = stack.enter_context(probing(probe, [partial(host.inside, connect) for host in world.hosts.values()]))
         try:
-            return Measured(crowd(world, pull(world, image), pids, others), probes)
+            return Measured(crowd(world, pull(world, image), pids, others), probes, direct)
         except RuntimeError as error:
             failed = max(one.most_failures_in_a_row for one in probes)
             copies = world.registry.sent(image.image) / image.size
             raise RuntimeError(f"{error} after {copies:.2f} copies; failed probes in a row: {failed}") from error
+
+
+@contextmanager
+def limited(pids: Sequence[int], cores: float) -> Iterator[None]:
+    """Give these processes and their descendants one CPU limit within this block."""
+    with cpu_group() as group:
+        group.limit(cores)
+        for pid in pids:
+            group.add(pid)
+        yield
 
 
 @contextmanager
@@ -252,10 +289,20 @@ def title(case: Case) -> str:
     core = " on one core" if case.has_one_core else ""
     if case.quota is not None:
         core += f" with a quota of {case.quota:g} cores"
+    if case.node_quota is not None:
+        core += f" with {case.node_quota:g} cores each"
     holders = f" and {case.holders} with the image" if case.holders else ""
     if case.holder_link is not None:
         holders += f" at {case.holder_link} Mbit/s"
     return f"{case.nodes}{cells}{core}{holders}, {f'{case.link} Mbit/s' if case.link else 'no limit'}, {case.size} MiB"
+
+
+def rows_of(case: Case, measured: Measured) -> Iterator[tuple[str, ...]]:
+    """Yield the row of a crowd, and a second row if it has also pulled without a mirror."""
+    yield row(case, measured)
+    if (direct := measured.direct) is not None:
+        slowest = f"{direct.slowest:.1f} s ({multiple(case, direct.slowest):.2f})"
+        yield "the same without a mirror", slowest, f"{direct.copies:.2f}", "", f"{direct.longest_wait:.0f} s", "", ""
 
 
 def row(case: Case, measured: Measured) -> tuple[str, ...]:
