@@ -39,6 +39,7 @@ from app.peer_rpc.advertisements import Advertisements
 from app.peer_rpc.build import Cluster
 from app.prepare.build import Preparing
 from app.pull_tracker.watch import Pulls
+from app.read_ahead import ReadAhead
 from app.resolver.build import Core
 from app.routes.error_responses import respond_with_error
 from app.routes.node import NodeServices
@@ -288,6 +289,9 @@ async def _build(
         metrics=metrics,
         tasks=tasks,
     )
+    read_ahead = None if access_control.skipped is None else ReadAhead(access_control.access, store, tasks)
+    if read_ahead is not None:
+        pulls.follow(read_ahead.pulled)
     hubs = open_hubs(
         settings.hub,
         upstream.hub_api,
@@ -347,6 +351,7 @@ async def _build(
         store=store,
         access=access_control.access,
         skipped=access_control.skipped,
+        read_ahead=read_ahead,
         prefetcher=core.reader.prefetcher,
         hubs=hubs,
         operations=operations,
@@ -374,7 +379,9 @@ async def _build(
     seen_by_pods = None
     if access_control.pod_access is not None:
         fast_path = FastPath(core.reader, transfers, metrics)
-        seen_by_pods = replace(node, access=access_control.pod_access, skipped=None, fast_path=fast_path)
+        seen_by_pods = replace(
+            node, access=access_control.pod_access, skipped=None, read_ahead=None, fast_path=fast_path
+        )
     return node, seen_by_pods, cluster.listener(core, access_control, threads, calls)
 
 

@@ -102,6 +102,7 @@ class AccessRequest[T]:
         identities: the identities with which upstream is asked, in order. `client` is one of them.
         digest_version: the requested content if the request has a digest, and otherwise None.
         begins_pull: whether upstream must be asked, with a new login, however fresh its last verdict is.
+        shares_login: whether a fresh login will do despite `begins_pull`, as for the node's own checks of a tag.
         stale_kind: the label for the metrics, if an outdated version is served in an outage.
         is_unrestricted_by_policy: whether every client may read the content during an outage, because of
             `--consent cluster`.
@@ -116,6 +117,7 @@ class AccessRequest[T]:
     identities: Sequence[Identity]
     digest_version: ContentVersion[T] | None = None
     begins_pull: bool = False
+    shares_login: bool = False
     stale_kind: StaleKind | None = None
     is_unrestricted_by_policy: bool = False
     silent_seconds: float = SILENT_SECONDS
@@ -148,6 +150,15 @@ class UpstreamLookup[T](ABC):
     There is a subclass for each kind of content. A lookup only reports what it finds, and the authorizer decides.
     """
 
+    @property
+    def has_turn(self) -> bool:
+        """Whether `expect_download` has made this request the first for its content, or has waited for the first."""
+        return False
+
+    async def expect_download(self) -> None:
+        """Let `ask` begin the download of content that no node has, or else wait for the node that does so."""
+        return
+
     @abstractmethod
     async def ask(self, identity: Identity, login: Login) -> ContentVersion[T]:
         """Request the content from upstream with `identity`, and return the version that upstream reports.
@@ -169,7 +180,7 @@ class UpstreamLookup[T](ABC):
         """
         return None
 
-    async def login_age_seconds(self, identity: Identity) -> float:  # noqa: ARG002 -- for subclasses
+    async def login_age_seconds(self, identity: Identity, login: Login) -> float:  # noqa: ARG002 -- for subclasses
         """Return how many seconds ago upstream last checked the identity's password.
 
         The result is 0 if `ask` would send the password itself. If `ask` would send a cached token instead, the result

@@ -4,6 +4,7 @@
 and do not appear in `repr`.
 """
 
+import math
 from dataclasses import dataclass, field, replace
 from enum import Enum, auto
 from functools import cached_property
@@ -11,7 +12,7 @@ from urllib.parse import urlsplit
 
 from app.content.digest import Digest
 from app.content.file_headers import Fields, credential_of
-from app.content.passthrough import Passthrough
+from app.content.opening import Opening
 from app.content.requester import Requester
 from app.content.signatures import canonical_url, is_signed
 from app.content.url_names import in_message, public_name
@@ -37,10 +38,17 @@ class Login:
     Attributes:
         is_new: whether to ignore the remembered token, so that the response is current.
         stops_at_challenge: whether to raise LoginWanted instead of requesting a token.
+        age_seconds_max: a remembered token is ignored if its login is this old.
     """
 
     is_new: bool = False
     stops_at_challenge: bool = False
+    age_seconds_max: float = math.inf
+
+    @property
+    def is_for_verdict(self) -> bool:
+        """Whether the request must bring a current verdict, and does not merely continue a pull."""
+        return self.is_new or self.age_seconds_max < math.inf
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,6 +62,7 @@ class BlobInRegistry:
             authentication challenge.
         has_pull_token: whether the request belongs to a pull of containerd, which has logged in at peerd.
         as_node: whether the request is sent with the node credential, instead of `authorization` or anonymously.
+        opening: holds the response to the access check of a `GET`, until the download takes it.
     """
 
     registry: str
@@ -66,6 +75,7 @@ class BlobInRegistry:
     has_pull_token: bool = field(default=False, kw_only=True, compare=False)
     as_node: bool = field(default=False, kw_only=True)
     login: Login = field(default=Login(), kw_only=True, repr=False, compare=False)
+    opening: Opening | None = field(default=None, kw_only=True, repr=False, compare=False)
 
     @property
     def host(self) -> str:
@@ -160,7 +170,7 @@ class FileAtUrl:
             it.
         not_before: the time of the oldest cached response that the client's `Cache-Control` accepts, in seconds since
             the epoch, or None.
-        passthrough: if the file cannot be cached, this object holds upstream's open response until the client reads it.
+        opening: holds the response to the access check of a `GET`, until the download or the client takes it.
     """
 
     url: str = field(repr=False)
@@ -174,7 +184,7 @@ class FileAtUrl:
     azure_version: str | None = field(default=None, compare=False)
     user_agent: str | None = field(default=None, compare=False)
     not_before: float | None = field(default=None, compare=False)
-    passthrough: Passthrough | None = field(default=None, repr=False, compare=False)
+    opening: Opening | None = field(default=None, repr=False, compare=False)
     requester: Requester = field(kw_only=True)
 
     @property

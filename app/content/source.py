@@ -20,7 +20,7 @@ from app.content.freshness import Freshness
 from app.content.key import ContentKey
 from app.content.location import FileAtUrl, Location, ManifestInRegistry
 from app.content.names import Name, Resolution
-from app.content.passthrough import UnreadBody
+from app.content.opening import UnreadBody
 from app.content.requester import Requester
 from app.content.validator import Validator
 
@@ -111,6 +111,24 @@ class Content:
     def may_expire(self) -> bool:
         """Whether the content's URL has a signature, which may expire before a later request."""
         return isinstance(self.location, FileAtUrl) and self.location.is_signed
+
+    @property
+    def opened_bytes(self) -> int:
+        """How many bytes of the content, from its first on, wait in the response to the access check.
+
+        The response to another client's headers is never used, because they may have led to any server.
+        """
+        location = self.location
+        if location is None or location.opening is None or (held := location.opening.held) is None:
+            return 0
+        version, span = held.version, held.body.span
+        if isinstance(location, FileAtUrl) and self.digest is None:
+            is_same = (held.credential, version.validator) == (location.credential, self.stat.validator)
+        else:
+            is_same = version.digest == self.digest
+        if not is_same or (version.size, version.encoding) != (self.size, self.stat.encoding):
+            return 0
+        return self.size if span is None else 0 if span.start else span.stop
 
 
 class Sink(Protocol):
@@ -368,8 +386,8 @@ class MetadataSource(Protocol):
         """Return what a tag or URL last resolved to. If this source is the peers, several may each give a result."""
 
 
-class ManifestTurns(Protocol):
-    """Lets only the first of the nodes that need a manifest download it, because registries limit these downloads."""
+class Turns(Protocol):
+    """Lets only the first of the nodes that need a manifest or a new file request its bytes."""
 
     def manifest(self, location: ManifestInRegistry) -> AbstractAsyncContextManager[tuple[bytes, str] | None]:  # noqa: ARG002
         """Yield the unverified bytes and the media type of a manifest from the first node.
@@ -378,6 +396,13 @@ class ManifestTurns(Protocol):
         """
         return nullcontext()
 
+    def file(self, name: Name) -> AbstractAsyncContextManager[tuple[()] | None]:  # noqa: ARG002
+        """Yield None on the first node that needs the file at a URL, which should begin its download within the block.
 
-class NoTurns(ManifestTurns):
-    """The `ManifestTurns` of a node that runs alone."""
+        On other nodes, the block begins when that of the first node has ended, and has no result to yield.
+        """
+        return nullcontext()
+
+
+class NoTurns(Turns):
+    """The `Turns` of a node that runs alone."""

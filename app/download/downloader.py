@@ -394,7 +394,8 @@ class Downloader:
         return max(fetches, key=lambda fetch: (not fetch.is_stream, fetch.next, fetch.is_writing), default=None)
 
     def _start(self, content: Content, entry: Entry, index: int, demand: Demand) -> RangeFetch:
-        demand.until = self._plan(content, entry, index, demand.until, is_paced=demand.is_paced)
+        opened = 0 if index else _opened_chunks(content, entry)
+        demand.until = opened or self._plan(content, entry, index, demand.until, is_paced=demand.is_paced)
         demand.own_chunks = lambda: entry.bits
         demand.is_background = partial(self.cursors.is_background, content, entry)
         demand.has_local_client = partial(self.cursors.has_local_client, entry)
@@ -621,6 +622,12 @@ class Downloader:
             asyncio.get_running_loop().call_later(IN_MEMORY_SECONDS, self._expire, reference)
         else:
             del self._in_memory[fill.entry, fill.index]
+
+
+def _opened_chunks(content: Content, entry: Entry) -> int:
+    """Return how many whole chunks wait in the response to the access check, which the first range fetch takes over."""
+    count = content.opened_bytes
+    return entry.meta.chunks if count == content.size else count // entry.meta.chunk_size
 
 
 def _bit_set(start: int, stop: int) -> int:

@@ -20,7 +20,7 @@ from app.cache.open_file import MemoryFile, OpenFile, Slice, nameless
 from app.concurrency.slots import FairSlots
 from app.content.byte_range import ByteRange, chunk_count
 from app.content.location import Location
-from app.content.passthrough import UnreadBody
+from app.content.opening import UnreadBody
 from app.content.requester import Requester
 from app.content.source import Content, SourceKind, Upstream
 from app.download.downloader import Downloader

@@ -8,7 +8,7 @@ import asyncio
 import operator
 from collections.abc import Callable, Collection, Iterable, Sequence
 from contextlib import AbstractAsyncContextManager, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial, reduce
 from typing import override
 
@@ -117,8 +117,10 @@ class FactsClient(AccessPeers):
         return [member.name for member in self._knowing(scope, principal)]
 
     @override
-    def public_check(self, part: BlobInRegistry | ManifestInRegistry) -> AbstractAsyncContextManager[Sequence[Fact]]:
-        return self.turns.public_check(part)
+    def first_check(
+        self, part: BlobInRegistry | ManifestInRegistry
+    ) -> AbstractAsyncContextManager[Sequence[Fact] | None]:
+        return self.turns.check(part)
 
     @override
     def activity(self, layer: BlobInRegistry) -> object:
@@ -195,9 +197,11 @@ class FactsClient(AccessPeers):
             key=question.key.text,
             host=question.host,
             is_for_outage=question.is_for_outage,
+            further=tuple(Digest.parse(one.text) for one in question.further),
         )
         response = await FACTS.send(self.client, member, message, seconds)
-        return Report(tuple(response.facts_at(now_ms())), response.is_kept, response.has_copy, response.is_vouched)
+        facts, vouched = tuple(response.facts_at(now_ms())), tuple(map(ContentKey.of_digest, response.further))
+        return Report(facts, response.is_kept, response.has_copy, response.is_vouched, vouched)
 
 
 def _topic(question: Question) -> str:
@@ -234,13 +238,18 @@ def access_routes(facts: ClusterFacts) -> list[Route]:
             return FactsMessage(asked.scope, now_ms(), tuple(own))
         question = Question(scope, ContentKey(asked.key), asked.host, asked.is_for_outage)
         report = facts.local.report(question, is_for_peer=True)
+        further = {
+            one: facts.local.report(replace(question, key=ContentKey.of_digest(one)), is_for_peer=True)
+            for one in asked.further
+        }
         return FactsMessage(
             asked.scope,
             now_ms(),
-            report.facts,
+            tuple(dict.fromkeys(fact for one in (report, *further.values()) for fact in one.facts)),
             is_kept=report.is_kept,
             has_copy=report.has_copy,
             is_vouched=report.is_vouched,
+            further=tuple(digest for digest, one in further.items() if one.is_vouched),
         )
 
     async def check(asked: KeptScope) -> PageFound:

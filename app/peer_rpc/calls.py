@@ -108,4 +108,4 @@ SCHEDULE_KEY = chunk_hash("cluster-upstream-limit", 0)
 send their SCHEDULE calls to that node."""
 
 # These calls are no `Call`, because their responses have other formats: see `turns`.
-MANIFEST_PATH, PUBLIC_PATH = "/first/manifest", "/first/public"
+MANIFEST_PATH, CHECK_PATH, FILE_PATH = "/first/manifest", "/first/check", "/first/file"

@@ -11,6 +11,7 @@ from typing import Annotated, Literal, NamedTuple, Self
 from pydantic import Field, PlainSerializer, PlainValidator, StrictBool
 
 from app.access.background.readiness import ClientGroup
+from app.access.records.peers import FURTHER_MAX
 from app.access.rules.facts import THIS_NODE, Fact, on_own_clock, without_future
 from app.api.models import Finding, Item, Pull
 from app.content.byte_range import chunk_count
@@ -371,8 +372,8 @@ class GoalReport:
 class FactsMessage(Document):
     """Facts about who may read what in one repository or URL. It is both the request and the response.
 
-    With `key`, it asks about some content (`app.access.records.peers.Question`), and the response is a report. Without,
-    both nodes send the facts about the scope's principals.
+    With `key`, it asks about some content (`app.access.records.peers.Question`), and the response is a report, whose
+    `further` has the vouched ones of the request's. Without, both nodes send the facts about the scope's principals.
 
     `sent_at` is in milliseconds since the epoch, on the same clock as the dates of the facts.
     """
@@ -386,6 +387,7 @@ class FactsMessage(Document):
     is_kept: bool = False
     has_copy: bool = False
     is_vouched: bool = False
+    further: Annotated[tuple[DigestText, ...], Field(max_length=FURTHER_MAX)] = ()
 
     def facts_at(self, now: int) -> list[Fact]:
         """Return the facts with dates on the receiver's clock, which shows `now`."""

@@ -1,4 +1,4 @@
-"""Lets the first node of a crowd ask a registry, and the others use its result: a manifest, or what is public.
+"""Lets the first node of a crowd ask upstream, and the others use its result: a manifest, a check, or a download.
 
 Otherwise a thousand nodes that start at the same time would download the same manifest a thousand times, and
 registries limit that. The node that needs a result first asks the registry itself, with its open connection and its
@@ -14,7 +14,7 @@ import logging
 import math
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
-from contextlib import asynccontextmanager, suppress
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 from dataclasses import dataclass, field, replace
 
 from cachetools import TTLCache
@@ -30,8 +30,9 @@ from app.access.rules.facts import Fact
 from app.concurrency.timeouts import sleep_until_set
 from app.content.key import ContentKey
 from app.content.location import BlobInRegistry, ManifestInRegistry
+from app.content.names import Name
 from app.errors import BadRequest, PeerdError, SourceError, SourceUnavailable
-from app.peer_rpc.calls import FIRST, MANIFEST_PATH, PUBLIC_PATH
+from app.peer_rpc.calls import CHECK_PATH, FILE_PATH, FIRST, MANIFEST_PATH
 from app.peer_rpc.documents import FactsMessage, Part, Turn
 from app.resolver.manifests import Manifests
 from app.swarm.client import Declined, PeerClient, PeerUnreachable
@@ -69,7 +70,7 @@ class _OwnTurn:
 
 
 class Turns:
-    """This node's part in each turn: as a node that needs a result, and as an owner. Implements `ManifestTurns`.
+    """This node's part in each turn: as a node that needs a result, and as an owner. See `app.content.source`.
 
     `member_named` returns a node by its name, or None if that node is unknown.
     """
@@ -91,14 +92,14 @@ class Turns:
 
     @asynccontextmanager
     async def manifest(self, location: ManifestInRegistry) -> AsyncIterator[tuple[bytes, str] | None]:
-        """Yield a manifest and its media type from the first node, or None; see `ManifestTurns`."""
-        async with self._turn(MANIFEST_PATH, location) as document:
-            media_type, newline, data = document.partition(b"\n")
+        """Yield a manifest and its media type from the first node, or None if this node should download it."""
+        async with self._turn_for(MANIFEST_PATH, location) as document:
+            media_type, newline, data = (document or b"").partition(b"\n")
             yield (data, media_type.decode("latin-1")) if newline else None
 
     @asynccontextmanager
-    async def public_check(self, location: BlobInRegistry | ManifestInRegistry) -> AsyncIterator[Sequence[Fact]]:
-        """Yield what the first node has found out with an anonymous request; see `app.access.records.peers`.
+    async def check(self, location: BlobInRegistry | ManifestInRegistry) -> AsyncIterator[Sequence[Fact] | None]:
+        """Yield what the first node has found out at the registry, or None on that node; see `Peers.first_check`.
 
         While peers are slow, this node checks a manifest itself, which takes only a HEAD request. Otherwise containerd
         could give up after 30 s, and download whole layers from upstream. It can be made to wait for a layer.
@@ -106,36 +107,54 @@ class Turns:
         if self._client.delays.is_overloaded() and isinstance(location, ManifestInRegistry):
             yield ()
             return
-        async with self._turn(PUBLIC_PATH, location) as document:
+        async with self._turn_for(CHECK_PATH, location) as document:
             facts: Sequence[Fact] = ()
             with suppress(ValueError):
-                facts = FactsMessage.from_json(document).facts_at(now_ms())
-            yield facts
+                facts = FactsMessage.from_json(document).facts_at(now_ms()) if document else ()
+            yield None if document is None else facts
+
+    @asynccontextmanager
+    async def file(self, name: Name) -> AsyncIterator[tuple[()] | None]:
+        """Yield None on the first node that needs the file at a URL. Other nodes wait for the end of its block."""
+        topic = f"{FILE_PATH} {name.identity}"
+        question = Turn(topic, self._live_members().me.name).to_json()
+        async with self._turn(topic, FILE_PATH, question, WAIT_SECONDS_MAX) as document:
+            yield None if document is None else ()
 
     def activity(self, layer: BlobInRegistry) -> object:
         """Return a value that keeps changing while this node waits for a live node that checks a layer."""
-        own = self._own.get(_topic(PUBLIC_PATH, layer))
+        own = self._own.get(topic_of(CHECK_PATH, layer))
         return own.replies if own else 0
 
     def first(self, claim: Turn) -> Turn:
         """As an owner, return the first claim to a topic, which may be this one."""
         return self._firsts.setdefault(claim.topic, claim)
 
-    async def has_ended(self, path: str, location: BlobInRegistry | ManifestInRegistry) -> bool:
+    async def has_ended(self, topic: str) -> bool:
         """Wait briefly while this node is getting a result, and return whether it no longer is."""
-        own = self._own.get(_topic(path, location))
+        own = self._own.get(topic)
         return own is None or await sleep_until_set(own.ended, ASK_AGAIN_SECONDS)
 
+    def _turn_for(
+        self, path: str, location: BlobInRegistry | ManifestInRegistry
+    ) -> AbstractAsyncContextManager[bytes | None]:
+        # Limit the extra time under load, unless the client can wait. If it gave up, upstream would have to send more.
+        late_max = math.inf if isinstance(location, BlobInRegistry) else WAIT_SECONDS_MAX
+        return self._turn(topic_of(path, location), path, Part.of(location).to_json(), late_max)
+
     @asynccontextmanager
-    async def _turn(self, path: str, location: BlobInRegistry | ManifestInRegistry) -> AsyncIterator[bytes]:
-        """Yield the first node's result, or no bytes. The nodes that come after this one wait until the block ends."""
-        topic = _topic(path, location)
+    async def _turn(self, topic: str, path: str, question: bytes, late_max: float) -> AsyncIterator[bytes | None]:
+        """Yield None on the first node, and else its result, or no bytes if that cannot be obtained.
+
+        The nodes that come after this one wait until the block ends. The result is requested by posting `question` to
+        `path`. The wait for it grows by at most `late_max` seconds while peers are slow.
+        """
         own = self._own[topic] = _OwnTurn()
         try:
-            document = b""
+            document: bytes | None = b""
             try:
-                if (first := await self._first_node(topic)) is not None:
-                    document = await self._result_of(first, path, location, own)
+                first = await self._first_node(topic)
+                document = None if first is None else await self._result_of(first, path, question, late_max, own)
             except SourceError as error:
                 log.debug("no other node has sent %s: %s", topic, error)
             yield document
@@ -145,7 +164,7 @@ class Turns:
                 del self._own[topic]
 
     async def _first_node(self, topic: str) -> Member | None:
-        """Return the node to wait for, or None if this node is the first. Raises SourceError if an owner fails."""
+        """Return the node to wait for, or None if this node is the first. Raises SourceError if that stays unknown."""
         for _ in range(UNREACHABLE_MAX):
             live = self._live_members()
             claim, skipped = Turn(topic, live.me.name), self._ranking.skipped("names").union(self._ranking.failing())
@@ -153,24 +172,27 @@ class Turns:
                 for owner in live.owners(chunk_hash(topic, 0), without=skipped):
                     first = self.first(claim) if owner.name == claim.node else await self._claim(owner, claim)
                     if first != claim:
-                        return self._member_named(first.node)
-                break
-        return None
+                        return self._member(first.node)
+                return None
+        raise SourceUnavailable("no owner can be reached")
+
+    def _member(self, name: str) -> Member:
+        if (member := self._member_named(name)) is None:
+            raise SourceUnavailable(f"{name} is no member")
+        if name in self._ranking.failing():
+            raise SourceUnavailable(f"{name} has just failed")
+        return member
 
     async def _claim(self, owner: Member, claim: Turn) -> Turn:
         return await self._post(owner, FIRST.path, Turn.from_json, claim.to_json(), WAIT_SECONDS_MAX)
 
-    async def _result_of(
-        self, first: Member, path: str, location: BlobInRegistry | ManifestInRegistry, own: _OwnTurn
-    ) -> bytes:
+    async def _result_of(self, first: Member, path: str, question: bytes, late_max: float, own: _OwnTurn) -> bytes:
         """Return the first node's result. Raises SourceError if that node fails, declines or takes too long."""
-        # Limit the extra time under load, unless the client can wait. If it gave up, upstream would have to send more.
-        late_max = math.inf if isinstance(location, BlobInRegistry) else WAIT_SECONDS_MAX
         clock = asyncio.get_running_loop().time
         until = clock() + WAIT_SECONDS_MAX + min(self._client.delays.timeout(), late_max)
         while True:
             try:
-                return await self._post(first, path, bytes, Part.of(location).to_json(), late_max)
+                return await self._post(first, path, bytes, question, late_max)
             except Declined as declined:
                 if declined.reply.kind is not ReplyKind.COMING or clock() >= until:
                     raise
@@ -189,7 +211,8 @@ class Turns:
             raise
 
 
-def _topic(path: str, location: BlobInRegistry | ManifestInRegistry) -> str:
+def topic_of(path: str, location: BlobInRegistry | ManifestInRegistry) -> str:
+    """Return the topic of the turn whose result the first node sends at `path`."""
     return f"{path} {full_name(location.registry, location.repository)}@{Part.of(location).digest}"
 
 
@@ -202,14 +225,14 @@ def turn_routes(turns: Turns, manifests: Manifests, facts: LocalFacts) -> list[R
         found = await manifests.find(replace(location, peers_only=True))
         return found.media_type.encode("latin-1") + b"\n" + found.data
 
-    async def public_facts(location: BlobInRegistry | ManifestInRegistry) -> bytes:
+    async def checked(location: BlobInRegistry | ManifestInRegistry) -> bytes:
         question = Question(scope_of(location), ContentKey.of_digest(Part.of(location).digest), location.host)
         return FactsMessage(question.scope.identity, now_ms(), facts.report(question, is_for_peer=True).facts).to_json()
 
     def after_turn(path: str, result: Callable[[BlobInRegistry | ManifestInRegistry], Awaitable[bytes]]) -> Route:
         async def respond(_request: Request, body: bytes) -> Response:
             location = Part.from_json(body).location()
-            if not await turns.has_ended(path, location):
+            if not await turns.has_ended(topic_of(path, location)):
                 return Response(status_code=202)
             try:
                 return Response(await result(location), media_type="application/octet-stream")
@@ -218,4 +241,12 @@ def turn_routes(turns: Turns, manifests: Manifests, facts: LocalFacts) -> list[R
 
         return route("POST", path, respond)
 
-    return [FIRST.served_by(turns.first), after_turn(MANIFEST_PATH, manifest), after_turn(PUBLIC_PATH, public_facts)]
+    async def after_file(_request: Request, body: bytes) -> Response:
+        return Response(status_code=200 if await turns.has_ended(Turn.from_json(body).topic) else 202)
+
+    return [
+        FIRST.served_by(turns.first),
+        after_turn(MANIFEST_PATH, manifest),
+        after_turn(CHECK_PATH, checked),
+        route("POST", FILE_PATH, after_file),
+    ]

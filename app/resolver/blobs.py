@@ -22,19 +22,20 @@ from app.content.key import ContentKey
 from app.content.location import BlobInRegistry, FileAtUrl, Location
 from app.content.manifest_document import is_document_type
 from app.content.names import Name, Resolution
-from app.content.passthrough import Passthrough
+from app.content.opening import Opening
 from app.content.requester import Requester
 from app.content.source import (
     Content,
-    ManifestTurns,
     MetadataSource,
     NoTurns,
     PeerTrace,
     SourceSelector,
     Stat,
+    Turns,
     Upstream,
 )
 from app.download.bandwidth_limit import BandwidthLimits
+from app.download.openings import Openings
 from app.download.reader import Reader
 from app.download.uncached import Uncached
 from app.errors import ContentUnknown
@@ -56,7 +57,7 @@ class Sources:
     selector: SourceSelector
     metadata_sources: Sequence[MetadataSource]
     limits: BandwidthLimits
-    turns: ManifestTurns = field(default_factory=NoTurns)
+    turns: Turns = field(default_factory=NoTurns)
     announce_replaced: Callable[[Name, ContentKey], Awaitable[None]] | None = None
     find_trace: Callable[[Content], Awaitable[PeerTrace | None]] | None = None
     tag_peers: TagPeers = field(default_factory=NoTagPeers)
@@ -82,14 +83,14 @@ class Found:
     Attributes:
         content: its key, size and location.
         entry: its cache entry; None if it cannot be cached.
-        passthrough: holds upstream's open response, if the file cannot be cached and that response will be passed on to
+        opening: holds upstream's open response, if the file cannot be cached and that response will be passed on to
             the client.
         seen_at: for a file, when upstream reported this version, in seconds since the epoch.
     """
 
     content: Content
     entry: Entry | None
-    passthrough: Passthrough | None = None
+    opening: Opening | None = None
     seen_at: float = 0.0
 
     @property
@@ -138,7 +139,9 @@ class BlobFinder:
         self._checks_signatures = checks_signatures
         self._sources = sources
         self._uncached = Uncached(reader.cache, sources.upstream, reader.downloader)
-        self._versions = FileVersions(sources.upstream, reader.replaced)
+        self.turns = sources.turns
+        self.openings = Openings(sources.limits, reader.cache.chunk_size)
+        self._versions = FileVersions(sources.upstream, reader.replaced, resolver, self.openings, sources.turns)
         self._known_sizes = known_sizes
         self.cache = reader.cache
         self.resolver = resolver
@@ -196,7 +199,8 @@ class BlobFinder:
     async def _look_up_digest(
         self, location: Location, digest: Digest, keys: Sequence[ContentKey], reported: Stat | None
     ) -> Stat:
-        stat = self._known(location, digest)
+        size = self.known_size(location, digest)
+        stat = None if size is None else Stat(size, None)
         if stat is None and not self._reader.downloader.is_suspect(keys[-1]):
             stat = await self._ask_others(keys)
             # Registries store manifests and blobs separately, even if their bytes are equal. So only upstream knows
@@ -211,13 +215,11 @@ class BlobFinder:
         # registry.
         return Stat(stat.size, None, stat.media_type, stat.ranged, encoding=stat.encoding)
 
-    def _known(self, location: Location, digest: Digest) -> Stat | None:
+    def known_size(self, location: Location, digest: Digest) -> int | None:
         """Return the blob's size if it is known from a recently read manifest or from a model hub; otherwise None."""
         if isinstance(location, FileAtUrl):
-            size = location.size
-        else:
-            size = self._known_sizes.get((location.registry, location.repository, digest))
-        return None if size is None else Stat(size, None)
+            return location.size
+        return self._known_sizes.get((location.registry, location.repository, digest))
 
     async def resolve(
         self,
@@ -309,13 +311,13 @@ class BlobFinder:
             return Found(Content(ContentKey("passing"), None, stat.size or 0, stat, location), None)
         return self._create_entry(key, None, stat, location)
 
-    async def pass_through(self, location: FileAtUrl, passthrough: Passthrough) -> Found:
+    async def pass_through(self, location: FileAtUrl, opening: Opening) -> Found:
         """Return a `Found` for a file that cannot be cached. `reading` will pass upstream's response on to the client.
 
-        If `passthrough` does not hold an open response yet, upstream is asked for one. Raises the errors of `find`.
+        If `opening` does not hold an open response yet, upstream is asked for one. Raises the errors of `find`.
         """
-        response = await self._versions.response_in(passthrough, location)
-        return replace(self.file(location, response.version, None), passthrough=passthrough)
+        response = await self._versions.response_in(opening, location)
+        return replace(self.file(location, response.version, None), opening=opening)
 
     def _stat_of(self, version: Resolution) -> Stat:
         """Return a version's size and headers for a response to a client, with caching headers for its current age."""
@@ -392,7 +394,7 @@ class BlobFinder:
                     await self._reader.verifier.verify(found.content, found.entry)
                 yield reading
             return
-        body = None if found.passthrough is None else found.passthrough.take()
+        body = None if found.opening is None else found.opening.take()
         async with self._uncached.reading(found.content, wanted, body) as passing:
             yield passing
 

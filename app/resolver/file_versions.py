@@ -1,8 +1,8 @@
 """Asks upstream for the current version of a file, and decides whether it can be cached.
 
-The first request is for one byte. For most generated files, upstream ignores the range and sends the whole file. If
-that file cannot be cached, the response is passed on to the client. Later requests for an uncacheable URL skip the
-request for one byte, and use the client's own range.
+The first request is for the file's beginning if it also begins the download (`app.download.openings`), and otherwise
+for one byte. For most generated files, upstream ignores the range and sends the whole file. If that file cannot be
+cached, the response is passed on to the client. Later requests for an uncacheable URL use the client's own range.
 """
 
 import time
@@ -14,13 +14,16 @@ from cachetools import LRUCache
 from app.content.file_headers import Fields, may_be_stored, secrets
 from app.content.location import FileAtUrl
 from app.content.names import Name, Resolution
-from app.content.passthrough import FIRST_BYTE, OpenResponse, Passthrough
-from app.content.source import Stat, Upstream
+from app.content.opening import FIRST_BYTE, Opening, OpenResponse
+from app.content.signatures import named_url
+from app.content.source import Stat, Turns, Upstream
 from app.content.url_digest import digest_in_path
+from app.download.openings import Openings, may_work_once
 from app.download.replaced_files import ReplacedFiles
+from app.resolver.resolver import Resolver
 
 UNCACHEABLE_MAX = 4096
-"""The maximum number of URLs for which a node remembers that their last response could not be cached."""
+"""The maximum number of URLs for which a node remembers whether their last response could be cached."""
 
 
 class FileVersions:
@@ -29,8 +32,13 @@ class FileVersions:
     All methods that ask upstream raise the errors of `Upstream.stat`.
     """
 
-    def __init__(self, upstream: Upstream, replaced: ReplacedFiles) -> None:
+    def __init__(
+        self, upstream: Upstream, replaced: ReplacedFiles, resolver: Resolver, openings: Openings, turns: Turns
+    ) -> None:
         self._upstream = upstream
+        self._resolver = resolver
+        self._openings = openings
+        self._turns = turns
         self._replaced = replaced
         self._uncacheable: LRUCache[tuple[Name, bool], bool] = LRUCache(UNCACHEABLE_MAX)
 
@@ -42,31 +50,53 @@ class FileVersions:
     async def ask(self, location: FileAtUrl) -> Resolution:
         """Ask upstream for the file's current version, and return it.
 
-        If the file cannot be cached but the response can serve the client, the response is left open in
-        `location.passthrough`.
+        A response that can begin the download, or serve the client, is left open in `location.opening`.
         """
-        passthrough = location.passthrough
-        if passthrough is not None and self.is_uncacheable(location):
-            response = await self._open(location, passthrough.selection)
+        opening = location.opening
+        if opening is not None and self.is_uncacheable(location):
+            response = await self._open(location, opening.selection)
             if response.version.validator is None:
-                await passthrough.hold(response)
+                await opening.hold(response)
                 return response.version
             # The file is cacheable after all. Ask again, because this response may not show whether upstream supports
             # ranges.
             await response.body.discard()
-        response = await self._open(location, FIRST_BYTE)
-        if passthrough is not None and response.version.validator is None and response.body.span is None:
-            await passthrough.hold(response)
+        first_range = await self._first_range(location)
+        response = await self._open(location, first_range or FIRST_BYTE)
+        if opening is not None and (first_range or (response.version.validator is None and response.body.span is None)):
+            await opening.hold(response)
         else:
             await response.body.discard()
         return response.version
 
-    async def response_in(self, passthrough: Passthrough, location: FileAtUrl) -> OpenResponse:
-        """Return the open response in `passthrough`. If it holds none for this credential, ask upstream for one."""
-        response = passthrough.held
+    async def _first_range(self, location: FileAtUrl) -> Mapping[str, str] | None:
+        """Return the `Range` with which this request begins the download of a new URL, or None if it does not.
+
+        The client's headers seldom matter, and the file is then downloaded by the request without them.
+        """
+        name = Name.of_url(location.url)
+        if self._openings.unjoined(location) and await self._is_new(location, name):
+            await self._openings.join(location, name, self._turns.file(name), None)
+        opening = location.opening
+        if opening is None or opening.held is not None or (location.headers and not may_work_once(location)):
+            return None
+        return opening.first_range
+
+    async def _is_new(self, location: FileAtUrl, name: Name) -> bool:
+        """Return whether no node knows a URL. Some signatures are part of its name, and hide a file that they have."""
+        may_hide = location.is_signed and (
+            digest_in_path(location.url) or named_url(location.url) != location.canonical_url
+        )
+        if may_hide or _key(location) in self._uncacheable:
+            return False
+        return not await self._resolver.known(name, Name.of_kept(name), Name.of_any_variant(name))
+
+    async def response_in(self, opening: Opening, location: FileAtUrl) -> OpenResponse:
+        """Return the open response in `opening`. If it holds none for this credential, ask upstream for one."""
+        response = opening.held
         if response is None or response.credential != location.credential:
-            response = await self._open(location, passthrough.selection)
-            await passthrough.hold(response)
+            response = await self._open(location, opening.selection)
+            await opening.hold(response)
         return response
 
     async def _open(self, location: FileAtUrl, selection: Mapping[str, str]) -> OpenResponse:
@@ -74,10 +104,7 @@ class FileVersions:
         version = by_cache_control(location, _resolution_of(stat))
         if version.size is None or self._replaced.changes_too_often(Name.of_url(location.url)):
             version = _without_validator(version)
-        if version.validator is None:
-            self._uncacheable[_key(location)] = True
-        else:
-            self._uncacheable.pop(_key(location), None)
+        self._uncacheable[_key(location)] = version.validator is None
         return OpenResponse(location.credential, version, body)
 
 

@@ -254,6 +254,18 @@ class Manifests:
                 await self._resolver.expire(name_of(replace(location, reference=location.tag)))
             raise
 
+    async def stat_or_download(self, location: ManifestInRegistry, *, digest: Digest) -> ManifestStat:
+        """Ask the registry about a manifest with the location's identity. If no node has it, download it instead."""
+        upstream, pinned = self._sources.upstream, replace(location, reference=digest)
+        if self.pull_through and not (location.peers_only or await self.origins.vouches(location, digest)):
+            async with self._sources.turns.manifest(pinned) as of_first_node:
+                if of_first_node is None:
+                    data, media_type = await upstream.manifest(location)
+                    if (sent := Digest.of(data, digest.algorithm)) == digest:
+                        self._save(location, digest, data, media_type)
+                    return ManifestStat(sent, media_type, len(data), data)
+        return await upstream.manifest_stat(location)
+
     async def _find(self, location: ManifestInRegistry, digest: Digest) -> FoundManifest:
         if (found := await self._from_cluster(location, digest)) is not None:
             return found

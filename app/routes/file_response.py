@@ -9,7 +9,7 @@ from starlette.responses import Response
 
 from app.access.checks.content_access import ContentAccess
 from app.content.location import FileAtUrl
-from app.content.passthrough import Passthrough
+from app.content.opening import Opening
 from app.resolver.blobs import BlobFinder, Found
 from app.routes.error_responses import problem
 from app.routes.node import node_of
@@ -36,41 +36,40 @@ async def respond_with_file(
     blob_finder: ContentAccess | BlobFinder,
     asked: Conditions,
     named: Mapping[str, str] | None = None,
-    passthrough: Passthrough | None = None,
+    opening: Opening | None = None,
 ) -> Response:
     """Respond with a file that was found: the whole file, the requested ranges, or only its headers.
 
     `named`, if given, has response headers that replace upstream's headers, including the `ETag` if `named` has one.
 
-    If the file cannot be cached, upstream's response is passed through to the client. `passthrough` may hold such a
+    If the file cannot be cached, upstream's response is passed through to the client. `opening` may hold such a
     response that is already open. If the response lacks the requested ranges, the whole file is requested instead.
     """
     location = found.content.location
     async with AsyncExitStack() as stack:
         if found.entry is None and request.method == "GET" and isinstance(location, FileAtUrl):
-            passthrough = passthrough or passthrough_for(asked)
-            stack.push_async_callback(passthrough.aclose)
-            found = await blob_finder.pass_through(location, passthrough)
-            if not _has_requested(passthrough, _requested(found, _headers(found, named), asked)):
-                await passthrough.aclose()
-                found = await blob_finder.pass_through(
-                    location, await stack.enter_async_context(aclosing(Passthrough({})))
-                )
+            opening = opening or opening_for(asked)
+            stack.push_async_callback(opening.aclose)
+            found = await blob_finder.pass_through(location, opening)
+            if not _has_requested(opening, _requested(found, _headers(found, named), asked)):
+                await opening.aclose()
+                found = await blob_finder.pass_through(location, await stack.enter_async_context(aclosing(Opening({}))))
         return await _respond_with_version(request, found, blob_finder, asked, _headers(found, named))
 
 
-def passthrough_for(asked: Conditions) -> Passthrough:
-    """Return a new `Passthrough`, which will hold upstream's response if the file cannot be cached.
+def opening_for(asked: Conditions) -> Opening:
+    """Return a new `Opening`, which will hold upstream's response for a `GET` with these headers.
 
-    Upstream is asked for one range that covers all of the client's ranges. If the client has sent no ranges, or they
-    cannot be combined, upstream is asked for the whole file.
+    If the file cannot be cached, upstream is asked for one range that covers all of the client's ranges. If the client
+    has sent no ranges, or they cannot be combined, upstream is asked for the whole file.
     """
     selection = {}
     if (requested := parse_range(asked["range_"])) is not None and (range_ := as_one(requested)) is not None:
         selection["Range"] = range_
         if asked["if_range"] is not None:
             selection["If-Range"] = asked["if_range"].strip()
-    return Passthrough(selection)
+    is_conditional = asked["if_none_match"] or asked["if_match"] or asked.get("if_modified_since")
+    return Opening(selection, reads_all=requested in (None, (RequestedRange(0, None),)) and not is_conditional)
 
 
 def _requested(found: Found, headers: Mapping[str, str], asked: Conditions) -> tuple[RequestedRange, ...] | None:
@@ -79,15 +78,15 @@ def _requested(found: Found, headers: Mapping[str, str], asked: Conditions) -> t
     return parse_range(asked["range_"]) if is_same else None
 
 
-def _has_requested(passthrough: Passthrough, requested: tuple[RequestedRange, ...] | None) -> bool:
-    """Return whether upstream's response in `passthrough` contains the `requested` ranges.
+def _has_requested(opening: Opening, requested: tuple[RequestedRange, ...] | None) -> bool:
+    """Return whether upstream's response in `opening` contains the `requested` ranges.
 
-    Returns True if `passthrough` holds no response. The check is needed because some servers ignore `If-Range`, or send
+    Returns True if `opening` holds no response. The check is needed because some servers ignore `If-Range`, or send
     a shorter range than was requested.
     """
-    if passthrough.held is None or (span := passthrough.held.body.span) is None:
+    if opening.held is None or (span := opening.held.body.span) is None:
         return True
-    if (size := passthrough.held.version.size) is None:
+    if (size := opening.held.version.size) is None:
         return False
     ranges = resolve(requested, size)
     return span.covers(size) if ranges is None else span.start <= min(ranges).start and max(ranges).stop <= span.stop

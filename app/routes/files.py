@@ -15,7 +15,7 @@ from app.content.url_digest import digest_in_url
 from app.download.replaced_files import RESTLESS_CHANGES
 from app.errors import ContentChanged, RangeNotSatisfiable
 from app.resolver.blobs import Found
-from app.routes.file_response import Conditions, passthrough_for, respond_with_file
+from app.routes.file_response import Conditions, opening_for, respond_with_file
 from app.routes.file_url import upstream_url
 from app.routes.node import NodeServices, node_of
 from app.routes.responses.clients import is_overlaybd
@@ -52,7 +52,7 @@ async def _respond_with_current(request: Request, location: FileAtUrl, asked: Co
     node = node_of(request)
     async with AsyncExitStack() as stack:
         if request.method == "GET":
-            location = replace(location, passthrough=await stack.enter_async_context(aclosing(passthrough_for(asked))))
+            location = replace(location, opening=await stack.enter_async_context(aclosing(opening_for(asked))))
         if is_overlaybd(request.scope["headers"]):
             found = await _find_for_overlaybd(node, location)
         else:
@@ -60,7 +60,7 @@ async def _respond_with_current(request: Request, location: FileAtUrl, asked: Co
         node.pulls.read(found.content.stat.size)
         if found.content.stat.size == 0 and request.method == "GET" and "x-ms-range" in request.headers:
             raise RangeNotSatisfiable(0)  # Azure's SDKs recognise an empty blob by this.
-        return await respond_with_file(request, found, node.access, asked, passthrough=location.passthrough)
+        return await respond_with_file(request, found, node.access, asked, opening=location.opening)
 
 
 async def _find_for_overlaybd(node: NodeServices, location: FileAtUrl) -> Found:

@@ -14,7 +14,7 @@ import logging
 import os
 import time
 from collections.abc import Callable
-from contextlib import AbstractAsyncContextManager, AbstractContextManager, nullcontext
+from contextlib import AbstractAsyncContextManager, AbstractContextManager, aclosing, nullcontext
 from dataclasses import replace
 from functools import partial
 from urllib.parse import urlencode
@@ -46,6 +46,7 @@ from app.resolver.manifests import FoundManifest
 from app.routes import reference as references
 from app.routes.challenges import REGISTRY, can_log_in_here, challenges_for
 from app.routes.error_responses import API_VERSION, oci_error
+from app.routes.file_response import Conditions, opening_for
 from app.routes.node import NodeServices, node_of
 from app.routes.responses import clients, conditions
 from app.routes.responses.http_range import parse_range
@@ -126,6 +127,9 @@ async def get_manifest(
     headers |= {"Content-Type": found.media_type, "Content-Length": str(len(found.data))}
     if request.method == "HEAD":
         return Response(headers=headers)
+    if node.read_ahead is not None:
+        is_containerd = clients.is_containerd(request.scope["headers"])
+        await node.read_ahead.manifest_served(location, found, is_containerd=is_containerd)
     if clients.is_peerd_command(request.scope["headers"]):
         listed = children(found.data, found.media_type)
         node.pulls.of_commands.manifest_sent(location, found.digest, listed, time.monotonic() - began)
@@ -164,18 +168,25 @@ async def get_blob(
     authorization: str | None,
 ) -> Response:
     """Respond with a blob, or with ranges of it; see openapi/peerd.yaml."""
-    node, began = node_of(request), time.monotonic()
     wanted = Digest.parse(digest)
     registry, repository = _image(request, name, ns or oci_namespace)
-    location = BlobInRegistry(
-        registry,
-        repository,
-        wanted,
-        _credential(authorization, registry),
-        requester=node.access.requester,
-        can_log_in=can_log_in_here(request),
-        has_pull_token=PullToken.of(authorization) is not None,
-    )
+    asked = Conditions(range_=range_, if_range=if_range, if_none_match=if_none_match, if_match=if_match)
+    async with aclosing(opening_for(asked)) as opening:
+        location = BlobInRegistry(
+            registry,
+            repository,
+            wanted,
+            _credential(authorization, registry),
+            requester=node_of(request).access.requester,
+            can_log_in=can_log_in_here(request),
+            has_pull_token=PullToken.of(authorization) is not None,
+            opening=opening if request.method == "GET" else None,
+        )
+        return await _respond_with_blob(request, location, asked)
+
+
+async def _respond_with_blob(request: Request, location: BlobInRegistry, asked: Conditions) -> Response:
+    node, began, wanted = node_of(request), time.monotonic(), location.digest
     timeout = replace(node.mirror_timeout, is_repeated=True)  # A fallback would cost one more copy of the blob.
     with _part_of_pull(request, location) as pull_request:
         async with _mirror_timeout(request, partial(node.access.activity, location), timeout):
@@ -188,11 +199,11 @@ async def get_blob(
     if clients.is_ollama(request.scope["headers"]):
         # Ollama does not read the blob from this response. It requests ranges from the response's `Location`, even if
         # the status is not a redirect.
-        headers["Location"] = f"/v2/{repository}/blobs/{wanted}?{urlencode({'ns': registry})}"
+        headers["Location"] = f"/v2/{location.repository}/blobs/{wanted}?{urlencode({'ns': location.registry})}"
     etag = f'"{wanted}"'
-    if not conditions.if_match_holds(if_match, etag):
+    if not conditions.if_match_holds(asked["if_match"], etag):
         return oci_error(412, "BLOB_UNKNOWN", f"If-Match does not match {wanted}, the blob's digest", headers=headers)
-    if not conditions.if_none_match_holds(if_none_match, etag):
+    if not conditions.if_none_match_holds(asked["if_none_match"], etag):
         return Response(status_code=304, headers=headers)
     size = found.content.stat.size
     if size is None:
@@ -205,7 +216,7 @@ async def get_blob(
         found = await _for_containerd(request, found, location)
     content = FoundContent(found, headers, _BLOB_TYPE, "blob", node.access, node.transfers, timeout)
     content = _tracked(request, content, location, size)
-    requested = parse_range(range_) if conditions.if_range_holds(if_range, etag, None) else None
+    requested = parse_range(asked["range_"]) if conditions.if_range_holds(asked["if_range"], etag, None) else None
     return await content.respond(requested, request.scope, time.monotonic() - began)
 
 

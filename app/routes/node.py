@@ -26,6 +26,7 @@ from app.observability.savings import SavingsCounter
 from app.observability.transfers import Transfers
 from app.observability.upstream_copies import UpstreamDownloads
 from app.pull_tracker.watch import Pulls
+from app.read_ahead import ReadAhead
 from app.routes.responses.fast_path import FastPath
 from app.routes.responses.mirror_timeout import MirrorTimeout
 from app.routes.responses.overlaybd_redirects import OverlaybdRedirects
@@ -45,6 +46,7 @@ class NodeServices:
     Attributes:
         skipped: checks the layers that containerd skips in a pull because it already has them, by asking the registry
             whether they belong to the pulled repository. None if this check is not needed, and for requests from pods.
+        read_ahead: prepares the rest of a pull. None whenever `skipped` is.
         gossip: None if the node runs alone.
         containerd_asked_at: the Unix time of containerd's last request for an image; None if there was none since the
             start.
@@ -55,6 +57,7 @@ class NodeServices:
     store: ContainerdStore
     access: ContentAccess
     skipped: SkippedParts | None
+    read_ahead: ReadAhead | None
     prefetcher: Prefetcher
     hubs: Mapping[str, Hub]
     operations: Operations

@@ -102,6 +102,8 @@ class Swarm:
         async def lease(planned: range) -> int:
             if not demand.awaited and self._nodes_joined_since(live_members):
                 raise FetchDeferred("nodes joined while this request waited for upstream; asking them first")
+            if content.opened_bytes and not chunk:  # Upstream is already sending these chunks.
+                return await self._lease(view, planned, selector)
             stop = view.shard_of(chunk).stop if is_probe else view.range_stop(chunk)
             return await self._lease(view, range(planned.start, min(planned.stop, stop)), selector)
 

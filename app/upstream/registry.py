@@ -25,7 +25,7 @@ from app.content.manifest_document import (
     manifest_type,
     plain_type,
 )
-from app.content.passthrough import FIRST_BYTE
+from app.content.opening import FIRST_BYTE
 from app.content.pull_token import PullToken
 from app.content.requester import Requester
 from app.content.source import ManifestStat
@@ -519,7 +519,7 @@ class Registries:
         Raises UpstreamDenied with the registry's own challenge even if another host denied the request, because the
         client can log in only at the registry.
         """
-        if scope.login.is_new:
+        if scope.login.is_for_verdict:
             budget.asks_anew = True
         log_in = LogIns(self._tokens, self._guard, budget, first=scope.url.origin, scope=scope)
         try:

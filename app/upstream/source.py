@@ -23,7 +23,7 @@ from app.concurrency.tasks import Tasks
 from app.concurrency.timeouts import stepped_timeout
 from app.content.byte_range import ByteRange
 from app.content.location import BlobInRegistry, FileAtUrl, Location, ManifestInRegistry, Requested
-from app.content.passthrough import FIRST_BYTE, UnreadBody
+from app.content.opening import FIRST_BYTE, UnreadBody
 from app.content.requester import Requester
 from app.content.source import Candidate, Content, ManifestStat, Sink, Stat
 from app.content.url_digest import is_blob_url
@@ -272,6 +272,11 @@ class UpstreamSource:
         limited number of times, because another server behind the same URL may have the expected version. Raises the
         errors of `Candidate.fetch`.
         """
+        opening, opened_bytes = location.opening, content.opened_bytes
+        if opening is not None and not span.start and span.stop <= opened_bytes and (body := opening.take()):
+            await opening.aclose()  # This fetch has the leases, so other nodes need not wait any longer.
+            await self._connections.finish(body, sink, span.stop, is_all=span.stop == opened_bytes)
+            return
         if span.start > 0 and (not content.stat.ranged or self._locations.ignores_ranges(location)):
             raise RangesUnsupported(f"upstream of {location} can only be read from the beginning")
         if content.digest is not None or not isinstance(location, FileAtUrl):

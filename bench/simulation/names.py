@@ -15,7 +15,7 @@ from app.content.requester import Requester
 from app.errors import SourceUnavailable
 from app.peer_rpc.calls import FIRST
 from app.peer_rpc.documents import Turn
-from app.peer_rpc.turns import Turns
+from app.peer_rpc.turns import Turns, topic_of
 from app.swarm.client.peer_client import CALL_SECONDS, Declined, PeerClient, PeerUnreachable
 from app.swarm.policy import Delays, Reply, ReplyKind
 from bench.simulation.interface import ClusterInterface
@@ -88,4 +88,4 @@ class Names:
         """As `turn_routes`. None means "ask again"."""
         if path == FIRST.path:
             return self._turns.first(Turn.from_json(body)).to_json()
-        return _DOCUMENT if await self._turns.has_ended(path, _MANIFEST) else None
+        return _DOCUMENT if await self._turns.has_ended(topic_of(path, _MANIFEST)) else None

@@ -40,12 +40,14 @@ from app.content.location import BlobInRegistry, ManifestInRegistry
 from app.content.names import Name
 from app.content.requester import Requester
 from app.content.source import Content, ManifestStat, Stat
+from app.download.openings import Openings
 from app.errors import ContentUnknown, PeerdError, UpstreamDenied, UpstreamDown
 from app.observability.metrics import Metrics
 from app.resolver.blobs import Found
 from app.upstream.hosts import Hosts, Probed
 from tests.access.world import basic
 from tests.cache.unopened import unopened_cache
+from tests.content.core import no_limits
 from tests.support import oci
 
 HOST, REPOSITORY, SIZE, TTL_SECONDS = "reg.test", "team/app", 1000, 30.0
@@ -166,8 +168,13 @@ class _Upstream:
 class Finder:
     """Stands in for the resolver. All blobs and manifests have SIZE bytes."""
 
-    def __init__(self, cache: ChunkCache) -> None:
+    def __init__(self, cache: ChunkCache, upstream: _Upstream) -> None:
         self.cache = cache
+        self.openings = Openings(no_limits(Tasks()), cache.chunk_size)
+        self._upstream = upstream
+
+    async def stat_or_download(self, location: ManifestInRegistry, **_: object) -> ManifestStat:
+        return await self._upstream.manifest_stat(location)
 
     async def find(self, _location: Part, **_: object) -> Any:
         return _FOUND
@@ -399,7 +406,8 @@ class GatedNode:
         return self._requests(Authorizer(*common, outages, Fallbacks(*common)))
 
     def _requests(self, authorizer: Authorizer) -> Requests:
-        finder, upstream = Finder(self.cache), _Upstream(self._cluster.registry, self)
+        upstream = _Upstream(self._cluster.registry, self)
+        finder = Finder(self.cache, upstream)
         return Requests(authorizer.policy, LookupContext(authorizer, finder, finder, upstream, None), Repositories({}))
 
 

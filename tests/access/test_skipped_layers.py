@@ -120,7 +120,7 @@ async def test_node_asks_itself_if_the_denial_of_its_peer_has_ended(authorizers:
     node, denial = authorizers.node(), Verdict(PUBLIC, Outcome.DENIED, now_ms())
     authorizers.accept(ANONYMOUS)
     node.hold(WITH_SKIPPED_LAYER)
-    with patch.object(node.facts.peers, "public_check", return_value=nullcontext([denial])):
+    with patch.object(node.facts.peers, "first_check", return_value=nullcontext([denial])):
         await get_manifest(authorizers, node, ANONYMOUS)
     authorizers.begin_outage()
     assert await node.admits(LAYER)

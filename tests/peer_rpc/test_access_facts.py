@@ -77,7 +77,7 @@ async def test_frozen_holders_cost_all_steps_of_a_cold_request_one_deadline() ->
     node = with_frozen_holders(delay=0.001)
     began = now()
     assert await node.facts.first_report(QUESTION) == Report()
-    async with node.facts.public_check(replace(TAG, reference=Digest.of(b""))) as theirs:
+    async with node.facts.first_check(replace(TAG, reference=Digest.of(b""))) as theirs:
         assert not theirs
     assert await node.peers.find([ContentKey("url:a")]) is None
     assert now() - began == pytest.approx(RESPONSE_SECONDS)

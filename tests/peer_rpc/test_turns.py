@@ -74,11 +74,11 @@ class Crowd:
 
     async def check(self, name: str, seconds: float = 0.1) -> list[object]:
         """Let a node find out whether the layer is public, and return the first node's facts without their dates."""
-        async with self.nodes[name].turns.public_check(LAYER) as theirs:
+        async with self.nodes[name].turns.check(LAYER) as theirs:
             if not theirs:
                 await asyncio.sleep(seconds)
             self._having.add(name)
-        return [replace(one, date=0) for one in theirs]
+        return [replace(one, date=0) for one in theirs or ()]
 
 
 @pytest.mark.parametrize("first", range(4))
@@ -177,9 +177,9 @@ async def test_overloaded_nodes_are_not_asked_whether_a_manifest_is_public(delay
     node = with_other_owner(fail)
     for _ in range(8):
         node.client.delays.add(delay)
-    async with node.turns.public_check(MANIFEST):
+    async with node.turns.check(MANIFEST):
         assert len(node.client.asked) == asked
-    async with node.turns.manifest(MANIFEST), node.turns.public_check(LAYER):
+    async with node.turns.manifest(MANIFEST), node.turns.check(LAYER):
         assert len(node.client.asked) == asked + 2
 
 

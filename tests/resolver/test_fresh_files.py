@@ -63,7 +63,7 @@ def test_immutable_file_needs_no_further_request(origin: Origin, tmp_path: Path)
     with local_node(tmp_path, *INSTANT) as node:
         for headers in ({"Npm-Session": "1"}, {"Npm-Session": "2"}, NO_CACHE, {}):
             assert body(node, url, headers) == b"package"
-            assert len(origin.asked_for("/package")) == 3, "with headers, without them, and the bytes"
+            assert len(origin.asked_for("/package")) == 2, "with headers, and the bytes without them"
 
 
 def test_token_still_selects_its_own_immutable_file(origin: Origin, node: LocalNode) -> None:

@@ -47,11 +47,12 @@ def changing(*, ranged: bool, cache_control: str = "no-store") -> Script:
 
 
 @pytest.mark.parametrize("headers", [{}, TOKEN], ids=["plain", "token"])
-@pytest.mark.parametrize(("ranged", "first"), [(False, 1), (True, 2)])
+@pytest.mark.parametrize("ranged", [False, True])
 def test_each_download_is_one_request(
-    origin: Origin, node: LocalNode, path: str, headers: dict[str, str], ranged: bool, first: int
+    origin: Origin, node: LocalNode, path: str, headers: dict[str, str], ranged: bool
 ) -> None:
-    """A server with ranges first sends one byte, which shows that the file cannot be cached."""
+    """With headers, a server with ranges first sends one byte, which shows that the file cannot be cached."""
+    first = 2 if headers and ranged else 1
     target = f"/blobs/{origin.at(path, changing(ranged=ranged))}"
     for number in range(first, 5):
         reply = node.ask(target, headers=headers)
@@ -94,6 +95,7 @@ def test_random_read_of_a_new_version_gets_its_range(origin: Origin, node: Local
 
 def test_file_that_allows_caching_but_always_changes(origin: Origin, node: LocalNode, path: str) -> None:
     url = origin.at(path, changing(ranged=True, cache_control="public"))
+    assert node.ask(f"/blobs/{url}", method="HEAD").status == 200
     assert body(node, url) == version(asked := len(origin.asked_for(path)))
     assert body(node, url) == version(asked + 1)
 

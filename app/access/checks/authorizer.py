@@ -6,6 +6,7 @@ response. The result is a version of the content, which the caller then opens.
 """
 
 import asyncio
+import math
 import time
 from collections.abc import Hashable, Iterable, Mapping
 from contextlib import nullcontext, suppress
@@ -187,7 +188,7 @@ class Authorizer:
 
         Return the error of the anonymous request, if it has failed.
         """
-        if request.key is not None and self.policy.shares_results and not self.is_confirmed(request):
+        if request.key and self.policy.shares_results and not (lookup.has_turn or self.is_confirmed(request)):
             await self.facts.learn_from_peer(Question(request.scope, request.key, request.location.host))
         try:
             if not self.is_confirmed(request) or self._is_public_in_doubt(request):
@@ -210,9 +211,10 @@ class Authorizer:
         """
         if self._knows_if_public(request):
             return
-        at, peers = request.location, self.facts.peers if self.policy.shares_results else NoPeers()
-        async with nullcontext(()) if isinstance(at, FileAtUrl) else peers.public_check(at) as theirs:
-            self.facts.add_dated(request.scope, theirs)
+        at = request.location
+        peers = self.facts.peers if self.policy.shares_results and not lookup.has_turn else NoPeers()
+        async with nullcontext() if isinstance(at, FileAtUrl) else peers.first_check(at) as theirs:
+            self.facts.add_dated(request.scope, theirs or ())
             if not self._knows_if_public(request):
                 await self._record(request, ANONYMOUS, await self._ask(request, lookup, ANONYMOUS, Login()))
 
@@ -228,6 +230,7 @@ class Authorizer:
         If none is authorized, raise the error for the client. If upstream gave no usable response to one of the
         identities, that error is wrapped in NoUsableResponse, so that a fallback may be served.
         """
+        await lookup.expect_download()
         fresh = [one for one in request.identities if not request.begins_pull and self._is_fresh(request, one)]
         fresh.sort(key=lambda one: one == ANONYMOUS)  # A pull with a secret downloads with that secret.
         if fresh and not isinstance(request.location, ManifestInRegistry):  # No verdict covers another manifest.
@@ -281,11 +284,15 @@ class Authorizer:
         raise failure
 
     def _login(self, request: AccessRequest[Any], identity: Identity) -> Login:
-        """Return how to log in at a registry. A running pull keeps its token, as it would without peerd."""
+        """Return how to log in at a registry. A running pull keeps its token, as it would without peerd.
+
+        Requests outside a pull share a login for as long as the verdict that rests on it is fresh.
+        """
         if isinstance(location := request.location, FileAtUrl):
             return Login()
-        is_running = location.has_pull_token or self._is_fresh(request, identity)
-        return Login(request.begins_pull or not is_running, location.can_log_in)
+        is_running = not request.begins_pull and (location.has_pull_token or self._is_fresh(request, identity))
+        is_new = request.begins_pull and not request.shares_login
+        return Login(is_new, location.can_log_in, math.inf if is_running else self.ttl_seconds)
 
     async def _ask[T](
         self, request: AccessRequest[T], lookup: UpstreamLookup[T], identity: Identity, login: Login
@@ -325,7 +332,7 @@ class Authorizer:
         # A credential may be revoked while upstream responds, and a token outlives its password. So the verdict is
         # dated from before the request, or from the login. Otherwise it could end a later denial.
         began = self.check_cache.clock()
-        login_age = 0.0 if login.is_new else await lookup.login_age_seconds(identity)
+        login_age = 0.0 if login.is_new else await lookup.login_age_seconds(identity, login)
         version = await lookup.ask(identity, login)
         took = self.check_cache.clock() - began
         response_age = time.time() - version.seen_at

@@ -249,9 +249,11 @@ class Variants:
             raise _PlainRequestDenied
         if (request, version.validator) in self._timed_out:
             return None
+        if plain.opening is not None and plain.opening.held is not None:  # The client may need that response.
+            plain = replace(plain, opening=None)
         try:
             async with asyncio.timeout(seconds):
-                return await self._blob_finder.resolve(replace(plain, passthrough=None), reuse=reuse, is_trial=True)
+                return await self._blob_finder.resolve(plain, reuse=reuse, is_trial=True)
         except (UpstreamDenied, UpstreamRejected, ContentUnknown) as error:
             self._denied[request] = None
             await access.note_refusal(error)

@@ -21,10 +21,11 @@ from app.concurrency.single_flight import SingleFlight
 from app.content.digest import Digest
 from app.content.freshness import Reuse, usable_until
 from app.content.key import ContentKey
-from app.content.location import FileAtUrl, Location, Login, ManifestInRegistry, Requested
+from app.content.location import Attempt, FileAtUrl, Location, Login, ManifestInRegistry, Requested
 from app.content.login_pages import Seen, is_html, is_page, is_page_for
 from app.content.manifest_document import plain_type
 from app.content.names import Name, Resolution
+from app.content.opening import OpenResponse
 from app.content.source import ManifestStat, Stat
 from app.errors import ContentUnknown, PeerdError, SourceLied, UpstreamDenied, UpstreamDown
 from app.resolver.blobs import BlobFinder, Found
@@ -70,9 +71,9 @@ class AtRegistry[At: Requested, T](UpstreamLookup[T]):
         """See `UpstreamLookup`."""
         return await self._context.node_identity(self.location)
 
-    async def login_age_seconds(self, identity: Identity) -> float:
+    async def login_age_seconds(self, identity: Identity, login: Login) -> float:
         """See `UpstreamLookup`."""
-        asked = self._asked(identity, Login())
+        asked = self._asked(identity, replace(login, stops_at_challenge=False))
         return 0.0 if isinstance(asked, FileAtUrl) else await self._context.upstream.registries.login_age_seconds(asked)
 
     async def rejects_password(self, identity: Identity) -> bool:
@@ -128,6 +129,12 @@ class ByDigest[At: Requested, Reported, Opened](AtRegistry[At, Reported | None])
 class ManifestLookup(ByDigest[ManifestInRegistry, ManifestStat, FoundManifest]):
     """The lookup for a manifest that is requested by digest."""
 
+    _expects_download = False
+
+    async def expect_download(self) -> None:
+        """See `UpstreamLookup`. containerd's first request must not wait for a rate limit, as a download does."""
+        self._expects_download = not self.location.begins_pull or self.location.attempt is Attempt.ONLY
+
     async def ask(self, identity: Identity, login: Login) -> ContentVersion[ManifestStat | None]:
         """Request the manifest's metadata from the registry with `identity`. Raises if the request fails."""
         asked = self._asked(identity, login)
@@ -145,7 +152,11 @@ class ManifestLookup(ByDigest[ManifestInRegistry, ManifestStat, FoundManifest]):
         return await self._context.manifests.find(self.location, reported=version.details)
 
     async def _stat(self, location: ManifestInRegistry, identity: Identity) -> ManifestStat:
+        # Registries count downloads, and limit anonymous ones more. So only the best identity downloads.
+        is_best = identity != ANONYMOUS or not (self.location.authorization or await self.node_identity())
         ask = self._context.upstream.manifest_stat
+        if self._expects_download and is_best:
+            ask = partial(self._context.manifests.stat_or_download, digest=self._digest)
         try:
             stat = await ask(location)
         except (ContentUnknown, SourceLied, UpstreamDown, UpstreamDenied) as error:
@@ -173,13 +184,41 @@ class BlobLookup(ByDigest[Location, Stat, Found]):
         self._question = Question(scope, self.key, location.host)
         self._is_listed = is_listed
 
+    @property
+    def has_turn(self) -> bool:
+        """See `UpstreamLookup`."""
+        return self.location.opening is not None and self.location.opening.has_turn
+
+    async def expect_download(self) -> None:
+        """See `UpstreamLookup`. The first node also tells the others whether the repository contains the blob."""
+        at, finder, facts = self.location, self._context.blob_finder, self._context.authorizer.facts
+        if not finder.openings.unjoined(at) or self._is_here or await facts.is_known_anywhere(self._question):
+            return
+        scope = self._question.scope
+        turn = finder.turns.file(scope) if isinstance(at, FileAtUrl) else facts.peers.first_check(at)
+        theirs = await finder.openings.join(at, self._question, turn, finder.known_size(at, self._digest))
+        if theirs and self._context.authorizer.policy.shares_results:
+            facts.add_dated(scope, theirs)
+
+    @property
+    def _is_here(self) -> bool:
+        return self._context.blob_finder.keys.has_blob(self._digest, self.location.host)
+
+    async def _stat(self, asked: Location) -> Stat:
+        opening, upstream = asked.opening, self._context.upstream
+        if opening is None or opening.first_range is None or self._is_here:
+            return await upstream.stat(asked)
+        stat, body = await upstream.respond(asked, opening.first_range)
+        await opening.hold(OpenResponse(None, Resolution(stat.size, self._digest, encoding=stat.encoding), body))
+        return stat
+
     async def ask(self, identity: Identity, login: Login) -> ContentVersion[Stat | None]:
         """Request the blob's metadata from upstream with `identity`.
 
         Raises upstream's errors, or SourceLied if the response looks like a login page.
         """
         asked = self._asked(identity, login)
-        stat = await self._context.stats.ask((asked, identity, login), partial(self._context.upstream.stat, asked))
+        stat = await self._context.stats.ask((asked, identity, login), partial(self._stat, asked))
         if is_page(_seen_for_blob(stat)):
             raise SourceLied(f"upstream answers with {plain_type(stat.media_type or '')} for {asked}")
         return ContentVersion(self.key, stat, stat.size)
@@ -276,7 +315,7 @@ class FileLookup(UpstreamLookup[ResolvedFile]):
         the result is True only if a request without them gets HTML too.
         """
         if await self._is_page(asked, variant):
-            plain = replace(asked.plain, passthrough=None)
+            plain = replace(asked.plain, opening=None)
             with suppress(PeerdError):
                 return is_html((await self._blob_finder.resolve(plain, reuse=reuse, is_trial=True)).media_type)
         return False

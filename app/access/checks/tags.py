@@ -155,6 +155,7 @@ class Tags:
 
     async def _ask(self, tag: ManifestInRegistry, staleness: Staleness) -> Resolution:
         request = replace(in_repository(tag, Identity(tag.authorization)), begins_pull=True)
+        request = replace(request, shares_login=staleness is Staleness.NEVER and not tag.begins_pull)
         lookup = TagLookup(self._requests, tag, staleness)
         try:
             return (await self._authorizer.ask(await with_node_credential(request, lookup), lookup)).details

@@ -8,7 +8,7 @@ from typing import Any
 from cachetools import LRUCache
 
 from app.access.records.local import LocalFacts
-from app.access.records.peers import Peers, Question, Report
+from app.access.records.peers import FURTHER_MAX, Peers, Question, Report
 from app.access.records.principals import PrincipalNames
 from app.access.records.replication import Replication
 from app.access.records.store import now_ms, rejected
@@ -68,10 +68,18 @@ class ClusterFacts:
         """Ask one peer whether a scope contains some content, and store what upstream has told that peer.
 
         Gossip is too slow for nodes that pull at the same time. For a repository that may be public, they meet in
-        `Peers.public_check`. For a private one they meet here, because the content's owner may have asked already.
+        `Peers.first_check`. For a private one they meet here, because the content's owner may have asked already.
         """
         report = await self.peers.first_report(question, or_owner=self.of(question.scope).denies(PUBLIC))
         self.add_dated(question.scope, self._noted(question, report).facts)
+
+    async def learn_parts(self, scope: Name, keys: Sequence[ContentKey], host: str) -> list[ContentKey]:
+        """Ask one peer about all blobs of an image that this node lacks. Return those that no node seems to know."""
+        new = [key for key in keys if (key, host) not in self._vouched]
+        of_peers = [key for key in new if self.peers.knowing(scope, content_id(key))]
+        if of_peers:  # The last layer is the one that the fewest peers have, and these probably have all others too.
+            await self.learn_from_peer(Question(scope, of_peers[-1], host, further=tuple(of_peers[:-1][-FURTHER_MAX:])))
+        return [key for key in new if key not in of_peers]
 
     def add_dated(self, scope: Name, facts: Iterable[Fact]) -> None:
         """Store the facts that a peer has heard from upstream itself."""
@@ -91,9 +99,15 @@ class ClusterFacts:
         # A copy may have arrived while the peers were asked.
         return self._noted(question, report if report.is_vouched else report | self.local.report(question))
 
+    async def is_known_anywhere(self, question: Question) -> bool:
+        """Return whether a peer knows a digest to be in the scope, or some node may have a copy of it."""
+        return (
+            bool(self.peers.knowing(question.scope, content_id(question.key))) or (await self.origin(question)).has_copy
+        )
+
     def _noted(self, question: Question, report: Report) -> Report:
-        if report.is_vouched:
-            self._vouched[question.key, question.host] = None
+        for key in (*report.further_vouched, *([question.key] if report.is_vouched else ())):
+            self._vouched[key, question.host] = None
         return report
 
     async def vouches(self, location: ManifestInRegistry, digest: Digest) -> bool:

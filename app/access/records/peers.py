@@ -12,18 +12,23 @@ from app.content.names import Name
 
 # ruff: noqa: ARG002 -- the defaults are those of a node without peers
 
+FURTHER_MAX = 128
+"""How many further parts one question may have. An image with more layers cannot run."""
+
 
 @dataclass(frozen=True, slots=True)
 class Question:
     """Asks what a node knows about the content `key`, which a client has requested in `scope` at `host`.
 
-    Without `is_for_outage`, the response has no facts about credentials.
+    Without `is_for_outage`, the response has no facts about credentials. `further` has other parts of the same image,
+    about which the response has facts too.
     """
 
     scope: Name
     key: ContentKey
     host: str
     is_for_outage: bool = False
+    further: tuple[ContentKey, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -35,12 +40,14 @@ class Report:
         is_kept: whether a node keeps the content for the keep list.
         has_copy: whether a node may have bytes of the digest that the host has not been seen to send.
         is_vouched: whether the cluster's copy may be served for the host: it came from there, or is public.
+        further_vouched: those of the question's `further` keys for which that is so.
     """
 
     facts: tuple[Fact, ...] = ()
     is_kept: bool = False
     has_copy: bool = False
     is_vouched: bool = False
+    further_vouched: tuple[ContentKey, ...] = ()
 
     def __or__(self, other: Report) -> Report:
         return Report(
@@ -48,6 +55,7 @@ class Report:
             self.is_kept or other.is_kept,
             self.has_copy or other.has_copy,
             self.is_vouched or other.is_vouched,
+            self.further_vouched + other.further_vouched,
         )
 
 
@@ -76,18 +84,21 @@ class Peers(Protocol):
         return False
 
     def knowing(self, scope: Name, principal: str) -> Sequence[str]:
-        """Return the names of the peers that know a principal to be allowed in a scope."""
+        """Return the names of the peers that know a principal to be allowed in a scope, or a `content_id` in it."""
         return ()
 
-    def public_check(self, part: BlobInRegistry | ManifestInRegistry) -> AbstractAsyncContextManager[Sequence[Fact]]:
-        """Yield the facts of the node that was the first to request a blob or manifest anonymously, if there is one.
+    def first_check(
+        self, part: BlobInRegistry | ManifestInRegistry
+    ) -> AbstractAsyncContextManager[Sequence[Fact] | None]:
+        """Yield the facts of the first node that has asked the registry about a blob or manifest.
 
-        Otherwise this node should send that request within the block, for whose end other nodes wait.
+        After None, this node is the first, and should ask within the block, for whose end other nodes wait. If the
+        first node is unknown or fails, there are no facts.
         """
-        return nullcontext(())
+        return nullcontext()
 
     def activity(self, layer: BlobInRegistry) -> object:
-        """Return a value that keeps changing while `public_check` waits for a live node."""
+        """Return a value that keeps changing while `first_check` waits for a live node."""
         return None
 
     async def exchange(self, name: str, scope: Name, own: Sequence[Fact]) -> Sequence[Fact] | None:

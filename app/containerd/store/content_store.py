@@ -169,6 +169,10 @@ class ContainerdStore:
         leases = await api.pull_leases()
         return PullActivity(leases, await api.downloads() if leases else {})
 
+    async def has_pull(self) -> bool:
+        """Return whether a pull may be running; False if there is no connection. Raises ContainerdUnavailable."""
+        return self._api is not None and bool(await self._api.pull_leases())
+
     async def has(self, digest: Digest) -> bool:
         """Return whether containerd has a blob, shared or not; False if there is no connection.
 

@@ -190,7 +190,11 @@ class Tokens:
             latest = self._logins.get(self._key_of_latest(scope))
             if latest is not None and (age := self._clock() - latest.began_at) < _SAME_PULL_SECONDS:
                 self._remember(key, replace(latest, seconds=latest.seconds - age))
-        return self._logins.get(key)
+        return self._young(key, scope)
+
+    def _young(self, key: str, scope: LoginScope) -> Login | None:
+        login = self._logins.get(key)
+        return login if login and self._clock() - login.began_at < scope.login.age_seconds_max else None
 
     def _remember(self, key: str, login: Login) -> None:
         self._logins[key] = login
@@ -216,7 +220,7 @@ class Tokens:
         A password is sent unasked only for a new login with the node credential.
         """
         challenge = None if scope.url.headers else self._challenges.get(self._key_of_challenge(scope))
-        return challenge if token_server(challenge) or (scope.login.is_new and scope.as_node) else None
+        return challenge if token_server(challenge) or (scope.login.is_for_verdict and scope.as_node) else None
 
     def note_challenge(self, scope: LoginScope, challenge: str) -> None:
         """Remember the challenge that the registry has sent in response to a request without `Authorization`."""
@@ -248,7 +252,7 @@ class Tokens:
         key = self.key(scope)
 
         async def replace_login() -> Login | None:
-            known = None if scope.login.is_new and not attempt else self._logins.get(key)
+            known = None if scope.login.is_new and not attempt else self._young(key, scope)
             if known is not None and known.authorization != refused and known.next_attempt > attempt:
                 return known
             keys = [key, *([self._key_of_latest(scope)] if scope.pull_token else [])]

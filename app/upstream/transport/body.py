@@ -5,19 +5,22 @@ the content has no digest, the response must also identify the file's version (`
 have exactly the expected length. Clients receive these bytes directly, and a misplaced byte would be a corrupt disk in
 a container.
 
-The first request for a file finds out its size, its version, and whether upstream supports ranges. It is a `GET` with
-`Range: bytes=0-0`. `HEAD` would fail for URLs that are signed for `GET`, and only a 206 proves that ranges work. Some
-servers reject the `Range` header, so the request is then repeated without it.
+The first request for a file finds out its size, its version, and whether upstream supports ranges. It is a `GET` for
+the file's beginning, or for its first byte. `HEAD` would fail for URLs that are signed for `GET`, and only a 206 proves
+that ranges work. Some servers reject the `Range` header, so the request is then repeated without it.
 """
 
+import asyncio
 import contextlib
 from collections.abc import Awaitable, Callable, Mapping
+from concurrent.futures import Executor
 
+from app.concurrency.timeouts import stepped_timeout
 from app.content.byte_range import ByteRange, ContentRange
-from app.content.passthrough import FIRST_BYTE
+from app.content.opening import FIRST_BYTE, UnreadBody
 from app.content.source import Sink, Stat
 from app.content.validator import Validator
-from app.errors import ContentChanged, RangesUnsupported, SourceLied, SourceUnavailable
+from app.errors import ContentChanged, RangesUnsupported, SourceLied, SourceUnavailable, UpstreamUnavailable
 from app.http1 import Response
 from app.upstream.messages import UpstreamResponse, failure
 from app.upstream.transport.dialler import reason
@@ -57,13 +60,20 @@ async def probe_file(ask_for: AskFor, selection: Mapping[str, str], what: str) -
     if selection and response.status == 206:
         with contextlib.suppress(SourceLied):
             span, total = content_range(response.headers)
-            if span is not None and total != 0 and (selection != FIRST_BYTE or span == ByteRange(0, 1)):
+            if span is not None and total != 0 and _is_usable(span, selection, response):
                 return _stat(response.headers, total, ranged=True), span
     if selection and response.status in (206, 416, *REFUSES_RANGES):
         response = await ask_for({})
     refuse_partial(response, what)
     size = content_length(response.headers)
     return _stat(response.headers, size, ranged=is_empty and size == 0), None
+
+
+def _is_usable(span: ByteRange, selection: Mapping[str, str], response: UpstreamResponse) -> bool:
+    if selection == FIRST_BYTE:
+        return span == ByteRange(0, 1)
+    is_misplaced = span.start > 0 and selection["Range"].startswith("bytes=0-")
+    return not is_misplaced and content_length(response.headers) in (None, len(span))
 
 
 def stat_of(answer: UpstreamResponse) -> Stat:
@@ -243,6 +253,37 @@ def copy_body(response: Response, sink: Sink, size: int, *, from_whole: bool = F
         raise SourceUnavailable(f"upstream ended after {count} of {size} bytes: {reason(error)}") from error
     if count < size or (response.is_over and response.length):
         raise SourceUnavailable(f"upstream ended after {count} of {size} bytes: closed")
+
+
+async def copy_opened(
+    body: UnreadBody, sink: Sink, size: int, executor: Executor, *, is_all: bool, silence_seconds: float
+) -> None:
+    """Write the first `size` bytes of the response to an access check to `sink`. Raises the errors of `copy_body`.
+
+    `is_all` says that the body should end there. Its connection can then be used again.
+    """
+    loop = asyncio.get_running_loop()
+    pending, count, due_at = bytearray(), 0, 0.0
+    failure: Exception | None = None
+    while count < size and failure is None:
+        try:
+            async with stepped_timeout(silence_seconds):
+                data = await anext(body.stream, b"")
+                count += len(data)
+                surplus = await anext(body.stream, b"") if is_all and count == size else b""
+        except (TimeoutError, UpstreamUnavailable) as error:
+            failure = error
+        else:
+            if surplus or (is_all and count > size):
+                raise SourceLied(f"upstream sends more than the expected {size} bytes")
+            pending += data[: len(data) - max(0, count - size)]
+            failure = None if data else ConnectionResetError("closed")
+        if pending and (failure or count >= size or len(pending) >= _ENOUGH_BYTES or loop.time() >= due_at):
+            await loop.run_in_executor(executor, sink.write, memoryview(pending))
+            pending, due_at = bytearray(), loop.time() + _READ_SECONDS_MAX
+    if failure is not None:
+        cause = reason(failure) if isinstance(failure, OSError) else failure
+        raise SourceUnavailable(f"upstream ended after {count} of {size} bytes: {cause}") from failure
 
 
 def _check_encoding(answer: UpstreamResponse, stat: Stat, accepts: Accepts | None) -> None:

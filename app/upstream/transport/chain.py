@@ -7,7 +7,7 @@ from dataclasses import replace
 
 from app.content import file_headers, freshness
 from app.content.byte_range import ByteRange
-from app.content.passthrough import UnreadBody
+from app.content.opening import UnreadBody
 from app.content.source import Stat
 from app.upstream.messages import Hop, UpstreamResponse
 from app.upstream.transport.async_client import ControlClient, StreamedUpstreamResponse

@@ -6,11 +6,14 @@ from collections.abc import Callable, Iterator, Mapping
 from concurrent.futures import Executor
 from contextlib import contextmanager, suppress
 
+from app.content.opening import UnreadBody
+from app.content.source import Sink
 from app.errors import TooManyConnections, without_frames
 from app.http1 import Connection, Pool, Response, ask
 from app.upstream.hosts import Hosts
 from app.upstream.messages import Hop, UpstreamResponse
 from app.upstream.policy.url import Origin
+from app.upstream.transport.body import copy_opened
 from app.upstream.transport.dialler import Dialler, Route
 
 # Unneeded bodies up to this size are read to their end, which is cheaper than another TLS handshake.
@@ -97,6 +100,14 @@ class ByteConnections:
                 raise route.failed(result) from result
             # Upstream may close an idle connection at any time. A GET is safe to repeat (RFC 9110, section 9.2.2).
             idle = None
+
+    async def finish(self, body: UnreadBody, sink: Sink, size: int, *, is_all: bool) -> None:
+        """Write the beginning of a response that is already open to `sink`, and close it; see `copy_opened`."""
+        try:
+            seconds = self._read_timeout_seconds
+            await copy_opened(body, sink, size, self._executor, is_all=is_all, silence_seconds=seconds)
+        finally:
+            await body.close()
 
     @contextmanager
     def _receiving_from(self, origin: Origin) -> Iterator[None]:

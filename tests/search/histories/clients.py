@@ -231,6 +231,10 @@ class Clients:
         self.tasks.append(asyncio.create_task(client))
 
     async def _pull(self, machine: Machine, user: str | None, tag: str) -> None:
+        with machine.containerd.pulling():
+            await self._pull_with_lease(machine, user, tag)
+
+    async def _pull_with_lease(self, machine: Machine, user: str | None, tag: str) -> None:
         visit, sends = Visit(self._world, machine, user), None
         needs_token = self._upstream.has_tokens and user and (user == WITH_OWN_TOKENS or not is_lasting(user))
         logged_in: dict[str, str] = {}

@@ -5,8 +5,8 @@ import json
 import math
 import shutil
 import time
-from collections.abc import AsyncIterator, Coroutine
-from contextlib import nullcontext, suppress
+from collections.abc import AsyncIterator, Coroutine, Iterator
+from contextlib import contextmanager, nullcontext, suppress
 from contextvars import Context
 from functools import cache, lru_cache
 from pathlib import Path
@@ -73,6 +73,16 @@ class Containerd:
         self._sources: dict[str, set[SourceRepository]] = {}
         """For each blob in the folder, the repositories whose pulls have needed it."""
         self._changed = asyncio.Event()
+        self._leases: list[float] = []
+
+    @contextmanager
+    def pulling(self) -> Iterator[None]:
+        """Hold a lease, as a pull does."""
+        self._leases.append(began := time.time())
+        try:
+            yield
+        finally:
+            self._leases.remove(began)
 
     def has(self, digest: str) -> bool:
         return digest in self._sources
@@ -156,7 +166,10 @@ class Containerd:
         """It unpacks nothing."""
 
     async def pull_leases(self) -> list[float]:
-        return []
+        return self._leases
+
+    async def downloads(self) -> dict[Digest, float]:
+        return {}
 
     async def leases(self, _owner: str) -> list[str]:
         return []

@@ -11,8 +11,9 @@ import pkgutil
 import sys
 import time
 from collections import Counter
-from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping
-from contextlib import AbstractContextManager, ExitStack, asynccontextmanager, contextmanager, nullcontext
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterable, Iterator, Mapping
+from contextlib import AbstractContextManager, ExitStack, aclosing, asynccontextmanager, contextmanager, nullcontext
+from contextvars import ContextVar
 from functools import cache, lru_cache, partial
 from pathlib import Path
 from types import ModuleType, SimpleNamespace
@@ -26,16 +27,19 @@ from app.cache.layout import write_whole
 from app.content.manifest_document import Platform
 from app.errors import SourceUnavailable, UpstreamDown
 from app.http1 import Headers
+from app.resolver.manifests import Manifests
 from app.server.messages import SLICE, BodyBrokenOff
 from app.swarm.policy.delays import Delays
 from app.upstream.messages import Hop, UpstreamResponse
 from app.upstream.retry import RetryPolicy
+from app.upstream.source import UpstreamSource
 from app.upstream.transport.async_client import ControlClient, StreamedUpstreamResponse
+from app.upstream.transport.connections import ByteConnections
 from peerd_gossip import Member, MemberState, key_hash
 from tests.search.histories import provider
 from tests.search.histories.loop import PROCESS, blocking
 from tests.search.histories.machine import Machine, Process
-from tests.search.histories.upstream import DROPS, HANGS, PAGE_BYTES, REFUSES, TOKEN_HEADER, Reply, Upstream
+from tests.search.histories.upstream import DROPS, HANGS, PAGE_BYTES, REFUSES, TOKEN_HEADER, Purpose, Reply, Upstream
 from tests.search.histories.versions import HUB_URL
 
 PEER_SECONDS, REGISTRY_SECONDS = 0.002, 0.03
@@ -257,11 +261,27 @@ async def _hang(upstream: Upstream, seconds: float) -> None:
         await asyncio.sleep(0.5)
 
 
+_PURPOSE = ContextVar("purpose", default=Purpose.DOWNLOAD)
+
+
+def _as_check(function: Callable[..., Awaitable[Any]]) -> Callable[..., Awaitable[Any]]:
+    """Mark the downloads of a function as access checks too, which their requests do not show."""
+
+    async def marked(*arguments: Any, **options: Any) -> Any:
+        with _PURPOSE.set(Purpose.CHECK):
+            return await function(*arguments, **options)
+
+    return marked
+
+
 class RegistryClient(ControlClient):
     """Stands in for `ByteConnections` too."""
 
+    finish = ByteConnections.finish
+    _read_timeout_seconds = 5.0
+
     def __init__(self, *_: object, **__: object) -> None:
-        pass
+        self._executor = None
 
     async def send(
         self, method: str, hop: Hop, *, headers: Mapping[str, str], on_connected=None, **_: Any
@@ -277,8 +297,9 @@ class RegistryClient(ControlClient):
         if upstream.outage == HANGS:
             await _hang(upstream, HUB_ANSWER_SECONDS if str(hop.url).startswith(HUB_URL) else RESPONSE_SECONDS)
         is_download = method == "GET" and headers.get("Range") != "bytes=0-0"
+        purpose = Purpose.DOWNLOAD | _PURPOSE.get() if is_download else Purpose.CHECK
         credential = hop.authorization or headers.get(TOKEN_HEADER)
-        reply = upstream.answer(str(hop.url), credential, node, is_download=is_download)
+        reply = upstream.answer(str(hop.url), credential, node, purpose=purpose)
         logging.getLogger(__name__).info("  %s %s with %s: %d", method, hop.url, credential, reply.status)
         if reply.status == 200 and "Range" in headers and reply.body != PAGE_BYTES:
             first, last = map(int, headers["Range"].removeprefix("bytes=").split("-"))
@@ -292,11 +313,12 @@ class RegistryClient(ControlClient):
 
     @asynccontextmanager
     async def stream(self, method: str, hop: Hop, *, headers: Mapping[str, str], **_: object) -> AsyncIterator[Any]:
-        async def pieces() -> AsyncIterator[bytes]:
-            yield answer.body
-
         answer = await self.send(method, hop, headers=headers)
-        yield StreamedUpstreamResponse(answer.status, answer.headers, pieces())
+        async with aclosing(self._body(answer)) as body:
+            yield StreamedUpstreamResponse(answer.status, answer.headers, body)
+
+    async def _body(self, answer: UpstreamResponse) -> AsyncGenerator[bytes]:
+        yield answer.body
 
     async def exchange(self, hop: Hop, headers: Mapping[str, str], receive: Any, **_: object) -> UpstreamResponse:
         answer = await self.send("GET", hop, headers=headers)
@@ -462,6 +484,8 @@ def replaced_surroundings() -> Iterator[None]:
         "app.upstream.auth.providers.usable_providers": provider.configured,
         "app.upstream.auth.providers.output_of": provider.run_plugin,
         "app.upstream.source.Trust": lambda *_: None,
+        "app.upstream.source.UpstreamSource.respond": _as_check(UpstreamSource.respond),
+        "app.resolver.manifests.Manifests.stat_or_download": _as_check(Manifests.stat_or_download),
         "app.upstream.source.ControlClient": RegistryClient,
         "app.upstream.source.ByteConnections": RegistryClient,
         "app.containerd.store.content_store.ContainerdApi": lambda *_: PROCESS.get().machine.containerd,

@@ -105,8 +105,8 @@ def test_crowd_with_a_silent_home_costs_one_copy(play: Play) -> None:
 
 @pytest.mark.parametrize("how", [SILENT, KILLED])
 def test_crowd_replaces_a_failed_lease_holder(play: Play, how: str) -> None:
-    """Upstream sends again only what the failed node has not passed on."""
-    measured = play(Scenario(FILE, pulling="abc", upstream_rate=4 * MIB, failing={"a": how}, fails_after=0.5))
+    """Upstream sends again only what the failed node has not passed on. Node b is the first, as the file's owner."""
+    measured = play(Scenario(FILE, pulling="abc", upstream_rate=4 * MIB, failing={"b": how}, fails_after=0.5))
     assert 1 < measured.copies < 1.5
     assert measured.seconds < 1.5 + DEADLINE_SECONDS + HEALTHY_SECONDS
 

@@ -7,6 +7,7 @@ import math
 import time
 from collections.abc import Callable, Collection
 from dataclasses import dataclass, field
+from enum import Flag, auto
 from urllib.parse import parse_qs, urlsplit
 
 from tests.search.histories.versions import (
@@ -102,6 +103,13 @@ class Reply:
         self.body += data
 
 
+class Purpose(Flag):
+    """Why a node has sent a request. The access check for content that no node has is its download too."""
+
+    CHECK = auto()
+    DOWNLOAD = auto()
+
+
 @dataclass(frozen=True)
 class Answered:
     """A response to a node. `is_allowed` tells a refusal from a 404 for something that is not there."""
@@ -113,10 +121,18 @@ class Answered:
     reference: str
     status: int
     is_allowed: bool
-    is_download: bool
+    purpose: Purpose
     is_by_digest: bool
     path: str
     at: float
+
+    @property
+    def is_check(self) -> bool:
+        return Purpose.CHECK in self.purpose
+
+    @property
+    def is_download(self) -> bool:
+        return Purpose.DOWNLOAD in self.purpose
 
 
 class Upstream:
@@ -232,11 +248,13 @@ class Upstream:
         return found if (found := self.tags.get(tag)) is not None and self.has(found) else None
 
     def answer(
-        self, url: str, authorization: str | None, node: str | None = None, *, is_download: bool = False
+        self, url: str, authorization: str | None, node: str | None = None, *, purpose: Purpose = Purpose.CHECK
     ) -> Reply:
         """The response to a node, or to a client that asks directly. A path alone is one of the registry."""
         path = urlsplit(url).path
-        self._fail_if_due(is_of_bytes=is_download and not ("/manifests/" in path or path.startswith("/api/")))
+        self._fail_if_due(
+            is_of_bytes=Purpose.DOWNLOAD in purpose and not ("/manifests/" in path or path.startswith("/api/"))
+        )
         if self.is_down and (self.outage != NO_TOKENS or node is None or path == "/token"):
             return self._failure(url, node, self._login(authorization)[0])
         needs_token = self.has_tokens and node is not None and path.startswith("/v2/")
@@ -262,7 +280,7 @@ class Upstream:
             is_hidden = is_logged_in and user is not None and path.startswith("/v2/")
             reply = Reply(self.refusal if is_hidden else 401, challenge)
         if node is not None:
-            about = is_allowed, is_download, "/sha256:" in path, path
+            about = is_allowed, purpose, "/sha256:" in path, path
             said = Answered(
                 len(self.answers), node, user, repository, reference, reply.status, *about, time.monotonic()
             )

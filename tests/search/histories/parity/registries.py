@@ -11,7 +11,7 @@ from typing import Any, Self
 from urllib.parse import parse_qs, urlsplit
 
 from tests.search.histories.parity.catalog import FREE, GROUP, PERSONS, READERS, TEAM_HOST, image_at
-from tests.search.histories.upstream import DROPS, Answered, Reply, Upstream
+from tests.search.histories.upstream import DROPS, Answered, Purpose, Reply, Upstream
 from tests.search.histories.versions import (
     FILES_URL,
     HOST,
@@ -143,16 +143,16 @@ class Registries(Upstream):
     # Responses
 
     def answer(
-        self, url: str, authorization: str | None, node: str | None = None, *, is_download: bool = False
+        self, url: str, authorization: str | None, node: str | None = None, *, purpose: Purpose = Purpose.CHECK
     ) -> Reply:
         if (claimed := _CLAIM.search(url)) is not None and not self.is_down:
             return self._claim(url, claimed[1])
         if url.startswith((FILES_URL, HUB_URL)):
-            return super().answer(url, authorization, node, is_download=is_download)
+            return super().answer(url, authorization, node, purpose=purpose)
         reply, rights, digest = self._respond(url, authorization, node)
         if rights is not None and node is not None:
             path = urlsplit(url).path
-            about = rights.is_allowed, is_download, "/sha256:" in path, path, rights.at
+            about = rights.is_allowed, purpose, "/sha256:" in path, path, rights.at
             said = Answered(len(self.answers), node, rights.user, rights.repository, digest, reply.status, *about)
             self._note(said)
             self.sent_at[said] = time.monotonic()

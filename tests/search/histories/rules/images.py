@@ -113,7 +113,7 @@ class Images:
             names += [""] if names and reply.status == 401 else []  # The token server's answer names no image.
             for one in self._without_renewed_tokens(answers):
                 is_about_it = one.repository == repository and one.reference in (request.reference, digest, *names)
-                if is_about_it and not (one.is_allowed or one.is_download):
+                if is_about_it and one.is_check and not one.is_allowed:
                     self._note_refusal(request, one, image, digest)
 
     def _without_renewed_tokens(self, answers: list[Answered]) -> Iterator[Answered]:
@@ -155,7 +155,7 @@ class Images:
 
     def _must_know_denial(self, user: str | None, repository: str) -> bool:
         """Whether the newest verdict is a 401 that has had the time to spread, in a cluster without trouble."""
-        newest = [one for one in self._upstream.answers_to(user, repository) if not one.is_download][-1:]
+        newest = [one for one in self._upstream.answers_to(user, repository) if one.is_check][-1:]
         calm_since = max(self._world.unsettled_at, self._world.keepers.troubled_at) + REACH_SECONDS
         is_due = any(one.status == 401 and calm_since < one.at < time.monotonic() - REACH_SECONDS for one in newest)
         return is_due and not any(one.has_lost_records for one in self._world.machines.values())
@@ -213,7 +213,7 @@ class Images:
             return False
         given = [one for one in self._upstream.answers_to(user, repository, since=refusal.since) if one.status == 200]
         # The newest verdict of the cluster counts.
-        elsewhere = (one for one in given if one.number > refusal.answer.number and not one.is_download)
+        elsewhere = (one for one in given if one.number > refusal.answer.number and one.is_check)
         return not any(one.node == node for one in given) and not any(
             refusal.only in (None, one.reference) for one in elsewhere
         )
@@ -261,7 +261,7 @@ class Images:
         """Whether a node, or any, has got a 401 for a user, and none of these statuses since."""
         own = (one for one in self._upstream.verdicts_on(user, repository) if not machine or one.node == machine.name)
         # Only answers to requests for consent count, which are for a digest.
-        counted = (one for one in own if one.status != 200 or (one.is_by_digest and not one.is_download))
+        counted = (one for one in own if one.status != 200 or (one.is_by_digest and one.is_check))
         return [one.status for one in counted if one.status in (401, *until)][-1:] == [401]
 
     def is_refused_at_keepers(self, user: str | None, repository: str) -> bool:

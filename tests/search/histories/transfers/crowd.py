@@ -90,7 +90,7 @@ class Crowd:
             seconds,
             copies=self.upstream_link.sent / scenario.size,
             peer_copies=sum(one.sent for one in self.links.values()) / scenario.size,
-            name_requests=sum(_is_for_name(one.path, is_download=one.is_download) for one in answers),
+            name_requests=sum(_is_for_name(one.path, is_check=one.is_check) for one in answers),
             manifest_downloads=sum(one.is_download and one.reference in version.media_types for one in answers),
         )
 
@@ -115,9 +115,10 @@ class Crowd:
             await _request(machine, "GET", f"{image.path(digest)}?ns={HOST}", headers, image.parts[digest])
 
         tag = f"/v2/{image.tag.replace(':', '/manifests/')}?ns={HOST}"
-        await _request(machine, "HEAD", tag, headers, b"")
-        await get(image.id)
-        await asyncio.gather(*(get(digest) for digest in image.parts if digest != image.id))
+        with machine.containerd.pulling():
+            await _request(machine, "HEAD", tag, headers, b"")
+            await get(image.id)
+            await asyncio.gather(*(get(digest) for digest in image.parts if digest != image.id))
         machine.containerd.store(image)
 
     async def _download(self, machine: Machine, version: Version) -> None:
@@ -140,9 +141,9 @@ async def _request(machine: Machine, method: str, target: str, headers: dict[str
     return reply
 
 
-def _is_for_name(path: str, *, is_download: bool) -> bool:
+def _is_for_name(path: str, *, is_check: bool) -> bool:
     is_tag = "/manifests/" in path and "sha256:" not in path
-    return is_tag or "/main" in path or (path == "/data" and not is_download)
+    return is_tag or "/main" in path or (path == "/data" and is_check)
 
 
 def measured(scenario: Scenario, seed: int) -> Measured:

@@ -83,6 +83,8 @@ class LoopWithThreads(Loop):
     """Gives each request to a peer a thread."""
 
     def run_in_executor(self, executor, func, *args) -> asyncio.Future[Any]:
-        if executor is not None and executor._thread_name_prefix == "peers":
+        if executor is not None and (
+            executor._thread_name_prefix == "peers" or getattr(func, "__name__", "") == "write"
+        ):
             return self.create_task(in_thread(partial(func, *args)))
         return super().run_in_executor(executor, func, *args)

@@ -1,11 +1,14 @@
-"""Passes upstream's open response on to the client if the requested file cannot be cached.
+"""Holds upstream's response to an access check, so that the same response can bring the content.
 
-peerd first sends a request to check that the client may read a file. Only the response shows that the file cannot be
-cached. A second request might get another version of the file, so the first response stays open, and the client gets
-its body.
+The check of a client that reads all of a blob or file that no node has requests its beginning, and not only its first
+byte. The download then continues with that response (`app.download.openings`).
+
+A file that cannot be cached is passed on from the response too. Only the response shows that the file cannot be cached,
+and a second request might get another version.
 """
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
+from contextlib import AsyncExitStack
 from dataclasses import dataclass, field
 
 from app.content.byte_range import ByteRange
@@ -40,15 +43,23 @@ class OpenResponse:
     body: UnreadBody
 
 
-class Passthrough:
+class Opening:
     """Holds at most one open response from upstream for one client's `GET`.
 
-    `selection` has the `Range` and `If-Range` headers to send to upstream.
+    Attributes:
+        selection: the client's `Range` and `If-Range`, for a file that cannot be cached.
+        reads_all: whether the client reads the whole content, whatever its version.
+        has_turn: whether the request has found out if it is the first for this content.
+        first_range: if it is the first, the `Range` with which its access check begins the download. Otherwise None.
     """
 
-    def __init__(self, selection: Mapping[str, str]) -> None:
+    def __init__(self, selection: Mapping[str, str], *, reads_all: bool = False) -> None:
         self.selection = selection
+        self.reads_all = reads_all
+        self.has_turn = False
+        self.first_range: Mapping[str, str] | None = None
         self.held: OpenResponse | None = None
+        self._turn = AsyncExitStack()
         self._is_open = True
 
     async def hold(self, response: OpenResponse) -> None:
@@ -60,6 +71,12 @@ class Passthrough:
         if not self._is_open:  # The access check may still be running after its client has left.
             await self.aclose()
 
+    async def hold_turn(self, turn: AsyncExitStack, first_range: Mapping[str, str]) -> None:
+        """Make this the first request for its content. The others wait until `turn` is closed with this object."""
+        self._turn, self.first_range = turn, first_range
+        if not self._is_open:
+            await self.aclose()
+
     def take(self) -> UnreadBody | None:
         """Remove and return the body of the held response, or None if there is none. The caller must close it."""
         held = self.held
@@ -67,7 +84,8 @@ class Passthrough:
         return None if held is None else held.body
 
     async def aclose(self) -> None:
-        """Close the held response unless it was taken, and make `hold` close any later response at once."""
-        self._is_open = False
+        """End the turn, close the held response unless it was taken, and make `hold` close any later one at once."""
+        self._is_open, self.first_range = False, None
+        await self._turn.aclose()
         if (body := self.take()) is not None:
             await body.close()

@@ -1,0 +1,79 @@
+"""Decides whose access check also begins a download, so that new content costs no request but that of its bytes.
+
+If every client of a crowd requested the beginning, upstream would send it to each. So only the first request in the
+cluster does. Its *turn* lasts until its range fetch has the leases and takes over the response. The other requests wait
+for that, and then find a running download.
+"""
+
+import asyncio
+from collections.abc import Hashable
+from contextlib import AbstractAsyncContextManager, AsyncExitStack
+from urllib.parse import urlsplit
+
+from app.concurrency.timeouts import sleep_until_set
+from app.content.byte_range import chunk_count
+from app.content.location import FileAtUrl, Location
+from app.content.opening import Opening
+from app.download.bandwidth_limit import BandwidthLimits
+
+WHOLE_BYTES_MAX, BEGINNING_BYTES = 8 << 20, 4 << 20
+"""An access check requests all of a blob of up to WHOLE_BYTES_MAX, and as much of a file of unknown size. Of a larger
+blob it requests BEGINNING_BYTES, because several connections then bring the rest sooner."""
+
+WAIT_SECONDS = 4.0
+"""How long a request waits for an earlier one on this node. The time is less than the default `--mirror-timeout`."""
+
+
+def opening_bytes(size: int | None) -> int:
+    """Return how many bytes of a blob or file of this size its access check requests at most."""
+    if size is None:
+        return WHOLE_BYTES_MAX
+    return size if size <= WHOLE_BYTES_MAX else BEGINNING_BYTES
+
+
+def may_work_once(location: Location) -> bool:
+    """Return whether a URL may be a link that works only once, so that one response must bring the whole file.
+
+    The signatures of the known stores work any number of times.
+    """
+    return isinstance(location, FileAtUrl) and bool(urlsplit(location.url).query) and not location.is_signed
+
+
+class Openings:
+    """The turns of this node's requests for content that no node has."""
+
+    def __init__(self, limits: BandwidthLimits, chunk_size: int) -> None:
+        self._limits = limits
+        self._chunk_size = chunk_size
+        self._ended: dict[Hashable, asyncio.Event] = {}
+
+    def unjoined(self, location: Location) -> Opening | None:
+        """Return a request's opening, if its access check may still become the beginning of a download.
+
+        A download under a bandwidth limit must wait for that limit first.
+        """
+        opening = location.opening
+        is_limited = self._limits.download.rate is not None or self._limits.upstream.rate is not None
+        return opening if opening and opening.reads_all and not (opening.has_turn or is_limited) else None
+
+    async def join[T](
+        self, location: Location, topic: Hashable, in_cluster: AbstractAsyncContextManager[T | None], size: int | None
+    ) -> T | None:
+        """Make a request the first for the content `topic`, or else wait for the turn of the first.
+
+        `in_cluster` yields None on the first node, and on other nodes the first node's result, which is returned.
+        """
+        if (opening := self.unjoined(location)) is None:
+            return None
+        opening.has_turn = True
+        if (earlier := self._ended.get(topic)) is not None:
+            await sleep_until_set(earlier, WAIT_SECONDS)
+            return None
+        async with AsyncExitStack() as turn:
+            self._ended[topic] = asyncio.Event()
+            turn.callback(lambda: self._ended.pop(topic).set())
+            if (result := await turn.enter_async_context(in_cluster)) is None:
+                stop = chunk_count(opening_bytes(size) or 1, self._chunk_size) * self._chunk_size
+                last = "" if may_work_once(location) else stop - 1
+                await opening.hold_turn(turn.pop_all(), {"Range": f"bytes=0-{last}"})
+            return result
