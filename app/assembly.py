@@ -54,6 +54,7 @@ from app.server.messages import App
 from app.server.restricted import monitoring_only, pods_only
 from app.server.sockets import ListenError, bound, check_addresses, listening
 from app.settings import Settings, SettingsError
+from app.step_aside import StepAside, may_step_aside
 from app.swarm.advertiser import Advertiser
 from app.swarm.client import PeerClient
 from app.swarm.first_requests import FirstRequests
@@ -352,6 +353,7 @@ async def _build(
         access=access_control.access,
         skipped=access_control.skipped,
         read_ahead=read_ahead,
+        step_aside=StepAside(access_control.access, cluster.pulls_alone) if may_step_aside(settings) else None,
         prefetcher=core.reader.prefetcher,
         hubs=hubs,
         operations=operations,
@@ -380,7 +382,7 @@ async def _build(
     if access_control.pod_access is not None:
         fast_path = FastPath(core.reader, transfers, metrics)
         seen_by_pods = replace(
-            node, access=access_control.pod_access, skipped=None, read_ahead=None, fast_path=fast_path
+            node, access=access_control.pod_access, skipped=None, read_ahead=None, step_aside=None, fast_path=fast_path
         )
     return node, seen_by_pods, cluster.listener(core, access_control, threads, calls)
 

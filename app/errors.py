@@ -128,6 +128,10 @@ class Overloaded(Unobtainable):
     """Nodes respond so late that the client cannot wait for them. The work goes on, so the client should ask again."""
 
 
+class Starved(ContentUnknown):
+    """This node lacks CPU time, and leaves a layer to containerd. The client is told that the layer is not here."""
+
+
 class UpstreamError(PeerdError):
     """Upstream denied the request or failed, or must not be asked."""
 

@@ -38,7 +38,9 @@ from app.content.opening import Opening
 from app.download.openings import opening_bytes
 from app.download.reader import Reading
 from app.errors import PeerdError
+from app.pull_tracker.open_pull import OpenPull
 from app.pull_tracker.record import Pull
+from app.pull_tracker.watch import is_starved
 from app.resolver.manifests import FoundManifest
 
 log = logging.getLogger(__name__)
@@ -65,8 +67,11 @@ class ReadAhead:
         if pull.snapshotter is not None or pull.bytes.sent:
             self._is_lazy = pull.snapshotter is not None
 
-    async def manifest_served(self, location: ManifestInRegistry, found: FoundManifest, *, is_containerd: bool) -> None:
-        """Prepare for the requests of a client that is about to get a manifest."""
+    async def manifest_served(self, location: ManifestInRegistry, found: FoundManifest, pull: OpenPull | None) -> None:
+        """Prepare for the requests of a client that is about to get a manifest. Only containerd has a `pull`.
+
+        A starved node reads nothing ahead, because it may leave the layers to containerd (`app.step_aside`).
+        """
         try:
             document = read_document(found.data, found.media_type, lenient=True)
         except NotAnImage:
@@ -79,7 +84,7 @@ class ReadAhead:
         missing = [one for one in document.blobs if not (one.urls or self._facts.local.images_with(one.digest))]
         keys = [ContentKey.of_digest(one.digest) for one in missing]
         unknown = await self._facts.learn_parts(scope_of(location), keys, location.host)
-        if is_containerd and found.digest not in self._of_other_platforms:
+        if unknown and pull and found.digest not in self._of_other_platforms and not is_starved(pull):
             wanted = [one for one, key in zip(missing, keys, strict=True) if key in unknown]
             wanted = [one for one in wanted if not self._is_lazy or one == document.blobs[0]]
             if wanted and not self._access.authorizer.spares_registry(location):

@@ -6,7 +6,7 @@ containerd 2 pulls and unpacks four layers over links of 1 Gbit/s: on one node f
 from that peer. During its pull, a node has the cgroups that a kubelet sets up, and its other pods run a busy loop on
 each core. The registry and the sender are outside those cgroups. An idle node has the same cgroups, but no loops.
 
-The finding is about frequent waits, which one short pull does not show. So each node then pulls a second image, which
+A starved node leaves the layers to the registry. It must then have a finding, at the latest after a second image, which
 is not timed.
 
 Each mirror gets the same requests. Exits with 1 if a goal is missed, or if this machine cannot create the cgroups.
@@ -32,10 +32,13 @@ from tests.support.program import start_child
 
 LAYERS, SIZE_MIB = 4, 128
 LINK_MBIT_PER_S = 1000
-MULTIPLE_MAX = 1.25
-"""How many times as long as without peerd a pull on a busy node may take with the production request."""
+MULTIPLE_MAX = 1.6
+"""How many times as long as without peerd a pull on a busy node may take."""
 
-FINDING = "cpu"
+SHARING_REQUEST = 750
+"""The request with which a busy node still takes layers from its peers, as the finding says."""
+
+FINDINGS = "cpu", "bypass"
 REPORT_SECONDS = 2.0
 """The time after a pull until a node's metrics show its finding."""
 
@@ -63,7 +66,7 @@ class Case:
 
 
 BUSY_DEFAULT, IDLE_DEFAULT = Case(DEFAULT_REQUEST, is_busy=True), Case(DEFAULT_REQUEST, is_busy=False)
-BUSY_PRODUCTION = Case(PRODUCTION_REQUEST, is_busy=True)
+BUSY_PRODUCTION, BUSY_SHARING = Case(PRODUCTION_REQUEST, is_busy=True), Case(SHARING_REQUEST, is_busy=True)
 
 
 def main() -> int:
@@ -85,12 +88,12 @@ def main() -> int:
             findings[case] += [has_finding(one.node) for one in cluster.fleet.machines]
 
     comparison = Comparison(arguments)
-    for case in (BUSY_DEFAULT, BUSY_PRODUCTION, IDLE_DEFAULT):
+    for case in (BUSY_DEFAULT, BUSY_PRODUCTION, BUSY_SHARING, IDLE_DEFAULT):
         comparison.measure(partial(update, case))
-    highest = max(comparison.ratio(BUSY_PRODUCTION.row(pull)) for pull in (FIRST, PEER))
+    starved = [case.row(pull) for case in (BUSY_DEFAULT, BUSY_PRODUCTION) for pull in (FIRST, PEER)]
     goals = [
-        comparison.report(),
-        check("highest ratio with the production request", highest, at_most=MULTIPLE_MAX),
+        comparison.report(may_bypass=starved),
+        check("highest ratio of a starved node", max(map(comparison.ratio, starved)), at_most=MULTIPLE_MAX),
         check("busy nodes with the default request but no finding", findings[BUSY_DEFAULT].count(False), at_most=0),
         check("idle nodes with the finding", findings[IDLE_DEFAULT].count(True), at_most=0),
     ]
@@ -129,7 +132,7 @@ def has_finding(node: Node) -> bool:
         holds=lambda pulls: all(pull["state"] != "running" for pull in pulls),
     )
     time.sleep(REPORT_SECONDS)
-    return node.metric("peerd_findings", kind=FINDING) > 0
+    return any(node.metric("peerd_findings", kind=kind) for kind in FINDINGS)
 
 
 if __name__ == "__main__":

@@ -4,7 +4,7 @@ import argparse
 import math
 import signal
 from collections import defaultdict
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Collection, Iterator
 from functools import partial
 from pathlib import Path
 
@@ -74,8 +74,8 @@ class Comparison:
         """Return peerd's time in a row, less some seconds, as a multiple of the time without a mirror."""
         return (self.median(row).seconds - less_seconds) / self.median(row, NO_MIRROR).seconds
 
-    def report(self) -> bool:
-        """Print the table. Return False if a mirror did not use its peer, so that the times compare something else."""
+    def report(self, may_bypass: Collection[str] = ()) -> bool:
+        """Print the table. Return False if a mirror did not use its peer, except in the rows that `may_bypass` it."""
         for row in self._rows if OTHER in self._mirrors else ():
             ours, other = self.median(row), self.median(row, OTHER)
             time = ours.seconds / other.seconds
@@ -87,7 +87,8 @@ class Comparison:
         columns = "pull", NO_MIRROR, *titles, "peerd's ratio"
         columns += (*(f"copies with {name}" for name in shown), *(f"CPU time of {name}" for name in shown))
         print_table(columns, [self._cells(row, shown) for row in self._rows])
-        from_peers = [(row, name) for row in self._rows if row.endswith((PEER, SECOND)) for name in shown]
+        rows = [row for row in self._rows if row.endswith((PEER, SECOND)) and row not in may_bypass]
+        from_peers = [(row, name) for row in rows for name in shown]
         copies = max((self.median(row, name).copies for row, name in from_peers), default=0.0)
         return not from_peers or check("copies for a pull from a peer", copies, at_most=PEER_COPIES_MAX)
 

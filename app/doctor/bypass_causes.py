@@ -8,12 +8,15 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from ipaddress import ip_address
 
+from app.concurrency.cpu_time import limit_cores
 from app.containerd.mirrors.lookup import DEFAULT
+from app.doctor.cpu import ENOUGH_CORES, cause_and_advice
 from app.doctor.finding import Addition, Severity
 from app.doctor.mirroring import MirrorFileFacts, MirroringFacts, check_config, check_mirror_file
 from app.errors import (
     NODE_CREDENTIAL_ADVICE,
     PeerdError,
+    Starved,
     UpstreamBlocked,
     UpstreamDenied,
     UpstreamForbidden,
@@ -108,6 +111,12 @@ def of_name(registry: str, hosts: Sequence[MirroredRegistry]) -> BypassCause | N
 
 def of_error(registry: str, error: PeerdError, hosts: Sequence[MirroredRegistry]) -> BypassCause:
     """Return the cause of a bypass that followed an error response from this node to containerd."""
+    if isinstance(error, Starved):
+        cause, advice = cause_and_advice(is_throttled=limit_cores() < ENOUGH_CORES)
+        lost = (
+            "these pulls save no traffic, and if containerd discards layers, this node cannot serve them in an outage"
+        )
+        return BypassCause(f"peerd left layers to the registry for lack of CPU time, because {cause}; {lost}", advice)
     if isinstance(error, UpstreamForbidden):
         return _forbidden(registry, error, hosts)
     if isinstance(error, UpstreamUntrusted):

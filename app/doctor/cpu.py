@@ -57,11 +57,16 @@ class CpuShortage:
         total_seconds = sum(one.seconds for one in recent)
         if sum(one.cpu_seconds for one in recent) < max(WAITED_SECONDS_MIN, WAITED_SHARE_MIN * total_seconds):
             return []
-        if self._is_throttled:
-            cause = "its CPU limit throttles it"
-            advice = "remove or raise the limit, which is the Helm value peerd.resources.limits.cpu"
-        else:
-            cause = "other programs use the node's CPUs"
-            advice = "raise peerd's CPU request, which is the Helm value peerd.resources.requests.cpu"
-        seen = f"pulls often wait for peerd's CPU time, because {cause}"
-        return [warning(self._subject, seen, f"{advice} (docs/sizing.md#cpu)")]
+        cause, advice = cause_and_advice(is_throttled=self._is_throttled)
+        return [warning(self._subject, f"pulls often wait for peerd's CPU time, because {cause}", advice)]
+
+
+def cause_and_advice(*, is_throttled: bool) -> tuple[str, str]:
+    """Return why peerd lacks CPU time, and which value to change."""
+    if is_throttled:
+        cause = "its CPU limit throttles it"
+        advice = "remove or raise the limit, which is the Helm value peerd.resources.limits.cpu"
+    else:
+        cause = "other programs use the node's CPUs"
+        advice = "raise peerd's CPU request to 750m, which is the Helm value peerd.resources.requests.cpu"
+    return cause, f"{advice} (docs/sizing.md#cpu)"

@@ -11,9 +11,12 @@ from starlette.routing import Route
 from app.access.build import AccessControl
 from app.access.records.peers import NoPeers
 from app.access.records.peers import Peers as AccessPeers
+from app.cache import advertised
 from app.concurrency.tasks import Tasks
 from app.concurrency.threads import Threads
 from app.containerd.store import ContainerdStore, SharedBlobs
+from app.content.key import ContentKey
+from app.content.location import BlobInRegistry
 from app.download.bandwidth_limit import BandwidthLimit, BandwidthLimits, OwnSchedule, Scheduler
 from app.download.standalone_selector import StandaloneSelector
 from app.observability.metrics import Metrics
@@ -81,6 +84,7 @@ class Cluster:
             self.sources = Sources(upstream, StandaloneSelector([shared], upstream), [store], limits(self._schedule))
             return
         peers = Peers(gossip, client, self._ranking, self._bitfields, metrics=metrics, received=download.charge)
+        self._peers = peers
         rates = (settings.download_limit, settings.cluster_upstream_limit)
         swarm = Swarm(
             peers,
@@ -105,6 +109,13 @@ class Cluster:
             partial(find_trace, peers),
             TagClient(peers, self.others, rng),
         )
+
+    async def pulls_alone(self, layer: BlobInRegistry) -> bool:
+        """Return whether no other node is known to be pulling a layer, or to be about to."""
+        if self._gossip is None:
+            return True
+        holders = self._peers.advertising([advertised.whole(ContentKey.of_digest(layer.digest))])
+        return await self._turns.is_alone(layer, {one.name for one in holders})
 
     def listener(
         self,

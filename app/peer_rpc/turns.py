@@ -13,7 +13,7 @@ import asyncio
 import logging
 import math
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 from dataclasses import dataclass, field, replace
 
@@ -60,6 +60,9 @@ UNREACHABLE_MAX = 2
 
 TURNS_MAX = 16_384
 
+_LATER_NODE = ""
+"""Stands for any node that has asked this one for a result."""
+
 
 @dataclass(slots=True)
 class _OwnTurn:
@@ -89,6 +92,7 @@ class Turns:
         self._ranking = ranking
         self._firsts = TTLCache[str, Turn](TURNS_MAX, REMEMBERED_SECONDS, clock)
         self._own: dict[str, _OwnTurn] = {}
+        self._met = TTLCache[str, str](TURNS_MAX, REMEMBERED_SECONDS, clock)
 
     @asynccontextmanager
     async def manifest(self, location: ManifestInRegistry) -> AsyncIterator[tuple[bytes, str] | None]:
@@ -121,6 +125,20 @@ class Turns:
         async with self._turn(topic, FILE_PATH, question, WAIT_SECONDS_MAX) as document:
             yield None if document is None else ()
 
+    async def is_alone(self, layer: BlobInRegistry, holders: Collection[str]) -> bool:
+        """Return whether this node seems to be the only one that needs a layer now. The `holders` have it already.
+
+        Nodes that pull a new image together have met in a turn. Of any others, only the first is taken to be alone,
+        until one more node has the layer.
+        """
+        topic = topic_of(f"{len(holders)} holders", layer)
+        if (met := self._met.get(_repository_in(topic))) is not None and met not in holders:
+            return False
+        try:
+            return await self._first_node(topic) is None
+        except SourceError:
+            return False
+
     def activity(self, layer: BlobInRegistry) -> object:
         """Return a value that keeps changing while this node waits for a live node that checks a layer."""
         own = self._own.get(topic_of(CHECK_PATH, layer))
@@ -132,6 +150,7 @@ class Turns:
 
     async def has_ended(self, topic: str) -> bool:
         """Wait briefly while this node is getting a result, and return whether it no longer is."""
+        self._met[_repository_in(topic)] = _LATER_NODE
         own = self._own.get(topic)
         return own is None or await sleep_until_set(own.ended, ASK_AGAIN_SECONDS)
 
@@ -172,6 +191,7 @@ class Turns:
                 for owner in live.owners(chunk_hash(topic, 0), without=skipped):
                     first = self.first(claim) if owner.name == claim.node else await self._claim(owner, claim)
                     if first != claim:
+                        self._met[_repository_in(topic)] = first.node
                         return self._member(first.node)
                 return None
         raise SourceUnavailable("no owner can be reached")
@@ -214,6 +234,10 @@ class Turns:
 def topic_of(path: str, location: BlobInRegistry | ManifestInRegistry) -> str:
     """Return the topic of the turn whose result the first node sends at `path`."""
     return f"{path} {full_name(location.registry, location.repository)}@{Part.of(location).digest}"
+
+
+def _repository_in(topic: str) -> str:
+    return topic.rpartition(" ")[2].partition("@")[0]
 
 
 def turn_routes(turns: Turns, manifests: Manifests, facts: LocalFacts) -> list[Route]:

@@ -9,6 +9,7 @@ from dataclasses import dataclass, field
 from weakref import WeakValueDictionary
 
 from app.cache.entry import Entry
+from app.concurrency.cpu_time import CpuReading
 from app.containerd.store.pulls import PullActivity, StoredImage, StoredName
 from app.content.digest import Digest
 from app.content.reference import split_image
@@ -101,6 +102,8 @@ class OpenPull:
         waits: the seconds that requests have waited for each cause, up to `sampled_at`. Time in which the node waited
             for containerd is not included.
         starved_share: the share of the latest interval between samples in which the node was starved of CPU time.
+        cpu_before: the counters of CPU time when the pull began, if the kernel has them.
+        is_left: for each requested large layer, whether the node has left it to the registry (`app.step_aside`).
         was_declined: whether the last request ended with an error, so that containerd has fallen back to another host.
         away_seconds: the total time from each error response to containerd's next request to this node.
         has_had_lease: whether the pull was ever seen with a lease in the containerd namespace that the node watches.
@@ -121,6 +124,8 @@ class OpenPull:
     has_stale_tag: bool = False
     error: str | None = None
     starved_share: float = 0.0
+    cpu_before: CpuReading | None = None
+    is_left: dict[Digest, bool] = field(default_factory=dict)
     was_declined: bool = False
     away_seconds: float = 0.0
     written_at: float = 0.0

@@ -21,6 +21,7 @@ from app.errors import (
     ContentUnknown,
     LoginWanted,
     PeerdError,
+    Starved,
     UpstreamDenied,
     UpstreamDown,
     UpstreamForbidden,
@@ -40,6 +41,9 @@ log = logging.getLogger("peerd.pull")
 SAMPLE_SECONDS = 0.25
 CHECK_SECONDS = 1.0
 
+STARVED_SHARE_MIN, STARVED_SECONDS_MIN = 0.4, 0.1
+"""A pull is starved if the node has waited for CPU time for this share of the pull so far, and for this long."""
+
 BEFORE_SECONDS = 900.0
 """How many seconds before its own start the first peerd process on a node looks back for pulls to report.
 
@@ -48,6 +52,7 @@ On a new node, such pulls began too early to use peerd.
 
 # Every client may read these texts, so they name no image.
 _ERRORS: tuple[tuple[type[BaseException], str], ...] = (
+    (Starved, "the node was short of CPU time, and left a layer to the registry"),
     (ContentUnknown, "the image or a part of it was not found"),
     (UpstreamDenied, REFUSED),
     (UpstreamForbidden, "the node may not ask the registry"),
@@ -134,6 +139,8 @@ class Pulls:
         because every pull from a registry with tokens begins with it.
         """
         request = self._tracker.begin(location, time.time(), resolves=resolves)
+        for pull in request.pulls:
+            pull.cpu_before = pull.cpu_before or read_cpu()
         self._is_busy.set()
         error = None
         try:
@@ -229,6 +236,14 @@ class Pulls:
         _log(pull)
         for follower in self._followers:
             follower(pull)
+
+
+def is_starved(pull: OpenPull) -> bool:
+    """Return whether the node has been starved of CPU time since a pull began."""
+    if pull.cpu_before is None or (now := read_cpu()) is None:
+        return False
+    seconds = now.starved_seconds_since(pull.cpu_before)
+    return seconds >= max(STARVED_SECONDS_MIN, STARVED_SHARE_MIN * (time.time() - pull.began_at))
 
 
 def _text_of(error: PeerdError | BodyBrokenOff) -> str:

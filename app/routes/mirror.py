@@ -128,8 +128,7 @@ async def get_manifest(
     if request.method == "HEAD":
         return Response(headers=headers)
     if node.read_ahead is not None:
-        is_containerd = clients.is_containerd(request.scope["headers"])
-        await node.read_ahead.manifest_served(location, found, is_containerd=is_containerd)
+        await node.read_ahead.manifest_served(location, found, pull_request and pull_request.pulls[-1])
     if clients.is_peerd_command(request.scope["headers"]):
         listed = children(found.data, found.media_type)
         node.pulls.of_commands.manifest_sent(location, found.digest, listed, time.monotonic() - began)
@@ -189,6 +188,9 @@ async def _respond_with_blob(request: Request, location: BlobInRegistry, asked: 
     node, began, wanted = node_of(request), time.monotonic(), location.digest
     timeout = replace(node.mirror_timeout, is_repeated=True)  # A fallback would cost one more copy of the blob.
     with _part_of_pull(request, location) as pull_request:
+        if pull_request is not None and node.step_aside is not None and request.method == "GET":
+            is_next = clients.asks_registry_next(request.scope["headers"]) and asked["range_"] is None
+            await node.step_aside.check(location, pull_request.pulls[-1], asks_registry_next=is_next)
         async with _mirror_timeout(request, partial(node.access.activity, location), timeout):
             found = await node.access.find(location)
         if pull_request is not None:

@@ -33,6 +33,7 @@ from app.routes.responses.overlaybd_redirects import OverlaybdRedirects
 from app.routes.responses.resumes import Resumes
 from app.server.certificates import Certificates
 from app.settings import Settings
+from app.step_aside import StepAside
 from peerd_gossip import Gossip
 
 SEEN_NODE = "peerd.node"
@@ -47,6 +48,7 @@ class NodeServices:
         skipped: checks the layers that containerd skips in a pull because it already has them, by asking the registry
             whether they belong to the pulled repository. None if this check is not needed, and for requests from pods.
         read_ahead: prepares the rest of a pull. None whenever `skipped` is.
+        step_aside: None if containerd may not be sent to the registry, and for requests from pods.
         gossip: None if the node runs alone.
         containerd_asked_at: the Unix time of containerd's last request for an image; None if there was none since the
             start.
@@ -58,6 +60,7 @@ class NodeServices:
     access: ContentAccess
     skipped: SkippedParts | None
     read_ahead: ReadAhead | None
+    step_aside: StepAside | None
     prefetcher: Prefetcher
     hubs: Mapping[str, Hub]
     operations: Operations

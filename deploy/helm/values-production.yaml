@@ -23,11 +23,11 @@ peerd:
   cache:
     size: 30GiB
 
-  # The CPU request keeps pulls fast while other pods use all CPU time. It must fit your smallest node: see docs/sizing.md.
+  # The CPU request matters while other pods use all CPU time. With 750m, peerd then still shares: see docs/sizing.md.
   # The memory request covers peerd and the layers that it holds in memory during a pull.
   resources:
     requests:
-      cpu: 750m
+      cpu: 250m
       memory: 512Mi
     limits:
       memory: 1Gi

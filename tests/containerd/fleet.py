@@ -152,8 +152,10 @@ class Machine:
         return Layout(self.cache_dir).content(ContentKey.of_digest(digest)) / DATA_FILE
 
     def wait_until_verified(self) -> None:
-        """Wait until all content that the node lists is verified. A pulled layer is, once containerd has its file."""
-        self.node.program.wait_until(lambda: all(one["verified"] for one in self.contents()), "done with the layers")
+        """Wait until all complete content on the node is verified. A pulled layer is, once containerd has its file."""
+        self.node.program.wait_until(
+            lambda: all(one["verified"] for one in self.contents() if one["whole"]), "done with the layers"
+        )
 
     def served(self) -> dict[str, float]:
         """Bytes that the node has sent to its clients so far, by source, once its transfers have ended."""

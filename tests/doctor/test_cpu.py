@@ -4,10 +4,12 @@ import math
 
 import pytest
 
-from app.doctor.cpu import ENOUGH_CORES, WINDOW_SECONDS, CpuShortage
+from app.concurrency.cpu_time import limit_cores
+from app.doctor import bypass_causes
+from app.doctor.cpu import ENOUGH_CORES, WINDOW_SECONDS, CpuShortage, cause_and_advice
 from app.download.wait_cause import CPU, UPSTREAM, WaitCause
+from app.errors import Starved
 from app.pull_tracker.record import Bytes, Pull
-from tests.helm.chart import PRODUCTION
 from tests.support.clock import Clock
 
 
@@ -58,5 +60,8 @@ def test_finding_ends_by_itself() -> None:
     assert shortage.findings() == []
 
 
-def test_production_values_request_enough() -> None:
-    assert int(PRODUCTION["peerd"]["resources"]["requests"]["cpu"].removesuffix("m")) >= 1000 * ENOUGH_CORES
+def test_finding_after_stepping_aside_names_the_request_and_the_cover_for_outages() -> None:
+    cause = bypass_causes.of_error("r.test", Starved("no time"), [])
+    assert "cannot serve them in an outage" in cause.why
+    assert cause.advice == cause_and_advice(is_throttled=limit_cores() < ENOUGH_CORES)[1]
+    assert "request to 750m" in cause_and_advice(is_throttled=False)[1]

@@ -19,7 +19,7 @@ from tests.support.waiting import wait_until
 pytestmark = [pytest.mark.system, pytest.mark.timeout(600)]
 
 WITH_EACH_HELM = pytest.mark.parametrize("release", ["Helm 3", "Helm 4"], indirect=True)
-PRODUCTION_CPU = "--set=peerd.resources.requests.cpu=750m"
+PRODUCTION_CPU = "--set=peerd.resources.requests.cpu=250m"
 WITHOUT_RESERVATION = "--set=peerd.skipPortReservation=true"
 WITH_RESERVATION = "--set=peerd.skipPortReservation=false"
 

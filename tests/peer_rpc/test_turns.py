@@ -106,6 +106,24 @@ async def test_others_learn_what_the_first_node_has_found_public() -> None:
     assert sorted(found, key=len) == [[], *[[replace(one, date=0) for one in FACTS]] * 2]
 
 
+@in_virtual_time
+async def test_nodes_that_have_met_for_a_manifest_are_not_alone_until_the_first_has_the_layer() -> None:
+    crowd = Crowd(2)
+    first, second = crowd.names
+    await crowd.get(first)
+    await crowd.get(second)
+    assert [await crowd.nodes[name].turns.is_alone(LAYER, ()) for name in crowd.names] == [False, False]
+    assert await crowd.nodes[second].turns.is_alone(LAYER, [first])
+
+
+@in_virtual_time
+async def test_one_node_at_a_time_is_alone_with_a_layer() -> None:
+    crowd = Crowd(3)
+    first, *others = crowd.names
+    assert [await crowd.nodes[name].turns.is_alone(LAYER, ()) for name in crowd.names] == [True, False, False]
+    assert [await crowd.nodes[name].turns.is_alone(LAYER, [first]) for name in others] == [True, False]
+
+
 @pytest.mark.parametrize(
     ("seconds", "fails", "downloads", "waited"),
     [

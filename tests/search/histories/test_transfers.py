@@ -1,13 +1,18 @@
 """Copies, deadlines and rates of whole nodes, on the virtual clock. Each scenario also checks the clients' bytes."""
 
 from collections.abc import Iterator
+from dataclasses import replace
+from typing import Any
 
 import pytest
 
 from tests.search.histories.transfers.scenario import (
     CHUNK_BYTES,
+    COMES_BACK,
+    FALLS_BACK,
     KIB,
     KILLED,
+    LAZY,
     MIB,
     SILENT,
     SIZE,
@@ -146,6 +151,60 @@ def test_containerd_is_not_sent_away_while_a_starved_peer_replies(play: Play, st
     measured = play(Scenario(IMAGE, pulling="ab", starved=starved, size=CHUNK_BYTES))
     assert measured.copies < 2.01
     assert measured.seconds < STARVED_SECONDS + HEALTHY_SECONDS
+
+
+def starved_pull(pulling: str, tag: str = IMAGE, **changes: Any) -> Scenario:
+    """Starved nodes pull an image with two large layers."""
+    return replace(Scenario(tag, pulling, starved=pulling, size=16 * MIB, containerd=FALLS_BACK), **changes)
+
+
+@pytest.mark.parametrize("holding", ["", "b"], ids=["first node", "from a peer"])
+@pytest.mark.parametrize("tag", [IMAGE, PRIVATE_IMAGE])
+def test_starved_node_leaves_large_layers_to_containerd(play: Play, tag: str, holding: str) -> None:
+    measured = play(starved_pull("a", tag, holding=holding, idle="c"))
+    assert measured.declined == 2
+    assert measured.copies + measured.peer_copies < 0.001
+
+
+def test_starved_node_sends_the_layers_if_containerd_comes_back(play: Play) -> None:
+    measured = play(starved_pull("a", containerd=COMES_BACK))
+    assert (measured.declined, measured.copies) == (2, ONE_COPY)
+
+
+@pytest.mark.parametrize(
+    "changes",
+    [
+        pytest.param({"starved": ""}, id="it has CPU time"),
+        pytest.param({"size": 4 * MIB}, id="the layers are small"),
+        pytest.param({"containerd": None}, id="containerd would not fall back"),
+        pytest.param({"holding": "b", "is_upstream_down": True}, id="the registry is down"),
+        pytest.param({"options": {"download_limit": "1GiB"}}, id="--download-limit"),
+        pytest.param({"options": {"cluster_upstream_limit": "1GiB"}}, id="--cluster-upstream-limit"),
+    ],
+)
+def test_node_does_not_step_aside(play: Play, changes: dict[str, Any]) -> None:
+    assert play(starved_pull("a", **changes)).declined == 0
+
+
+def test_starved_crowd_does_not_step_aside(play: Play) -> None:
+    assert play(starved_pull("abcde")).declined == 0
+
+
+def test_starved_crowd_at_a_holder_leaves_each_layer_to_one_containerd_at_most(play: Play) -> None:
+    assert play(starved_pull("bcde", holding="a")).declined <= 2
+
+
+# Reading ahead
+
+
+def test_lazy_pull_costs_only_the_beginning_of_a_layer(play: Play) -> None:
+    measured = play(Scenario(IMAGE, pulling="a", size=40 * MIB, containerd=LAZY))
+    assert measured.copies == pytest.approx(4 / 40, abs=0.001)
+
+
+def test_nothing_is_read_ahead_from_a_peer(play: Play) -> None:
+    measured = play(Scenario(IMAGE, holding="a", pulling="b", containerd=LAZY))
+    assert measured.copies + measured.peer_copies < 0.001
 
 
 # Bandwidth limits

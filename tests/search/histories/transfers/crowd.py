@@ -13,8 +13,11 @@ from tests.search.histories.surroundings import Gossip, replaced_surroundings, s
 from tests.search.histories.transfers.links import Link, with_links
 from tests.search.histories.transfers.scenario import (
     CHUNK_BYTES,
+    COMES_BACK,
+    FALLS_BACK,
     FAST,
     KILLED,
+    LAZY,
     Measured,
     Scenario,
 )
@@ -41,6 +44,7 @@ class Crowd:
         self.upstream = Upstream(401, has_tokens=False, is_model_held=bool, is_file_kept=bool)
         self.upstream_link = Link(FAST)
         self.gossips: list[Gossip] = []
+        self._declined = 0
         names = sorted({*scenario.pulling, *scenario.holding, *scenario.idle})
         self.links = {name: Link(FAST) for name in names}
         self.machines = {
@@ -92,6 +96,7 @@ class Crowd:
             peer_copies=sum(one.sent for one in self.links.values()) / scenario.size,
             name_requests=sum(_is_for_name(one.path, is_check=one.is_check) for one in answers),
             manifest_downloads=sum(one.is_download and one.reference in version.media_types for one in answers),
+            declined=self._declined,
         )
 
     async def _fail(self, name: str, how: str) -> None:
@@ -112,13 +117,24 @@ class Crowd:
             headers["Authorization"] = login("alice")
 
         async def get(digest: str) -> None:
-            await _request(machine, "GET", f"{image.path(digest)}?ns={HOST}", headers, image.parts[digest])
+            target = f"{image.path(digest)}?ns={HOST}"
+            if behaviour in (FALLS_BACK, COMES_BACK):
+                first = {"Host": "localhost", "Cache-Control": "max-stale=0", **headers}
+                reply = await serve(machine.process, "--http-addr", "GET", target, first)
+                self._declined += reply.status == 404
+                if reply.body == image.parts[digest] or (reply.status, behaviour) == (404, FALLS_BACK):
+                    return
+            await _request(machine, "GET", target, headers, image.parts[digest])
 
+        behaviour = self._scenario.containerd
+        blobs = [one for one in image.parts if one != image.id][: 1 if behaviour == LAZY else None]  # Layers follow.
         tag = f"/v2/{image.tag.replace(':', '/manifests/')}?ns={HOST}"
         with machine.containerd.pulling():
             await _request(machine, "HEAD", tag, headers, b"")
             await get(image.id)
-            await asyncio.gather(*(get(digest) for digest in image.parts if digest != image.id))
+            if behaviour is not None:  # Meanwhile, the node reads ahead, or notices that it is starved.
+                await asyncio.sleep(0.5)
+            await asyncio.gather(*(get(digest) for digest in blobs))
         machine.containerd.store(image)
 
     async def _download(self, machine: Machine, version: Version) -> None:

@@ -11,6 +11,9 @@ FAST = 100 * MIB
 SILENT, KILLED = "silent", "killed"
 """A silent node accepts connections and stays in gossip, but sends nothing else."""
 
+FALLS_BACK, COMES_BACK, LAZY = "falls back", "comes back", "lazy"
+"""After a 404, containerd gets a layer from the registry, or fails there and comes back. A lazy one requests none."""
+
 STARVED_SECONDS = 12.0
 """Longer than `--mirror-timeout`, and than nodes wait for an owner without progress."""
 
@@ -27,6 +30,7 @@ class Scenario:
         rates: bytes per second of the nodes that send slowly.
         starved: the nodes that are short of CPU time, so that each of their downloads begins `STARVED_SECONDS` late.
         upstream_rate: bytes per second of all upstream's responses together.
+        containerd: what it does for layers, if it does not simply request them at the node.
         options: of all nodes, in addition to the defaults.
     """
 
@@ -42,12 +46,13 @@ class Scenario:
     starved: str = ""
     upstream_rate: float = FAST
     is_upstream_down: bool = False
+    containerd: str | None = None
     options: Mapping[str, str] = field(default_factory=dict)
 
 
 @dataclass(frozen=True)
 class Measured:
-    """The cost of the pulls. Each client at a node that has not failed has got the right bytes, without a fallback.
+    """The cost of the pulls. Each client at a node that has not failed has got the right bytes.
 
     Attributes:
         seconds: until the last of these clients had everything.
@@ -55,6 +60,7 @@ class Measured:
         peer_copies: the same for the chunks that nodes have sent.
         name_requests: how often upstream was asked what the tag, branch or URL stands for.
         manifest_downloads: how often the registry has sent the manifest.
+        declined: how many layers the nodes have left to the registry.
     """
 
     seconds: float
@@ -62,3 +68,4 @@ class Measured:
     peer_copies: float
     name_requests: int
     manifest_downloads: int
+    declined: int
