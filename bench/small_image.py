@@ -23,8 +23,8 @@ LINK_MBIT_PER_S = 1000
 MULTIPLE_MAX = 1.2
 """How many times as long as without a mirror the pull from a peer may take, less the unavoidable work."""
 
-REQUESTS_MAX = 2
-"""For each layer: the access check and the download."""
+REQUESTS_MAX = 1
+"""For each layer: the access check is also the download."""
 
 
 def main() -> int:

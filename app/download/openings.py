@@ -56,6 +56,17 @@ class Openings:
         is_limited = self._limits.download.rate is not None or self._limits.upstream.rate is not None
         return opening if opening and opening.reads_all and not (opening.has_turn or is_limited) else None
 
+    async def follow(self, location: Location, topic: Hashable) -> bool:
+        """If an earlier request on this node has the turn for the content `topic`, wait for its end, and return True.
+
+        A request that needs no access check, thanks to that very turn, must not begin a second download either.
+        """
+        if (opening := self.unjoined(location)) is None or (earlier := self._ended.get(topic)) is None:
+            return False
+        opening.has_turn = True
+        await sleep_until_set(earlier, WAIT_SECONDS)
+        return True
+
     async def join[T](
         self, location: Location, topic: Hashable, in_cluster: AbstractAsyncContextManager[T | None], size: int | None
     ) -> T | None:
@@ -63,12 +74,9 @@ class Openings:
 
         `in_cluster` yields None on the first node, and on other nodes the first node's result, which is returned.
         """
-        if (opening := self.unjoined(location)) is None:
+        if await self.follow(location, topic) or (opening := self.unjoined(location)) is None:
             return None
         opening.has_turn = True
-        if (earlier := self._ended.get(topic)) is not None:
-            await sleep_until_set(earlier, WAIT_SECONDS)
-            return None
         async with AsyncExitStack() as turn:
             self._ended[topic] = asyncio.Event()
             turn.callback(lambda: self._ended.pop(topic).set())

@@ -37,6 +37,19 @@ async def test_peer_gets_the_whole_question_and_sends_its_whole_report() -> None
     assert [replace(one, date=0) for one in report.facts] == [replace(one, date=0) for one in facts]
 
 
+async def test_one_message_asks_about_all_parts() -> None:
+    first, vouched, foreign = (ContentKey.of_digest(Digest.of(name)) for name in (b"first", b"vouched", b"foreign"))
+    peer = Mock()
+    peer.local.report.side_effect = lambda asked, **_: Report(
+        (Contains(content_id(asked.key), PUBLIC, 2, 1000, "host"),), is_vouched=asked.key != foreign
+    )
+    node = AskingNode(Gossip(members(2)), served_by(access_routes(peer)))
+    report = await node.facts.first_report(replace(QUESTION, key=first, further=(vouched, foreign)))
+    assert len(node.client.asked) == 1
+    assert len(report.facts) == 3
+    assert (report.is_vouched, report.further_vouched) == (True, (vouched,))
+
+
 @pytest.mark.parametrize(
     ("delay", "thorough", "has_reports"),
     [

@@ -229,6 +229,7 @@ class BlobLookup(ByDigest[Location, Stat, Found]):
 
     async def _find(self, version: ContentVersion[Stat | None]) -> Found:
         finder, host = self._context.blob_finder, self.location.host
+        await finder.openings.follow(self.location, self._question)
         find = partial(finder.find, self.location, reported=version.details)
         if finder.cache.get(ContentKey.apart(self._digest, host)) is not None:
             return _unproven(await find(apart=host))
