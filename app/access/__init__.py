@@ -48,8 +48,9 @@ containerd pulls a private image by its tag:
 2. `checks.tags` has the `Authorizer` log in with that secret and resolve the tag. If the manifest is new to the
    cluster, one node also requests it anonymously, and gets a 401.
 3. The node records that the secret is a member, and that the repository contains the manifest.
-4. For each layer, the verdict is still fresh. If no node knows the layer to be in the repository, the node requests its
-   first byte. Then `ContentAccess` finds the layer through `app.resolver`.
+4. For each layer, the verdict is still fresh. If no node knows the layer to be in the repository, the node asks the
+   registry: for the layer's beginning if no node has it, and else for its first byte. Then `ContentAccess` finds the
+   layer through `app.resolver`.
 
 If the registry is down or slow, `outages` decides when to stop waiting, and `checks.fallbacks` applies the rule to the
 facts of this node, its peers and the keepers.
