@@ -129,7 +129,7 @@ class Overloaded(Unobtainable):
 
 
 class Starved(ContentUnknown):
-    """This node lacks CPU time, and leaves a layer to containerd. The client is told that the layer is not here."""
+    """This node lacks CPU time, and leaves a layer to containerd. The response is a 404."""
 
 
 class UpstreamError(PeerdError):

@@ -128,7 +128,7 @@ async def get_manifest(
     if request.method == "HEAD":
         return Response(headers=headers)
     if node.read_ahead is not None:
-        await node.read_ahead.manifest_served(location, found, pull_request and pull_request.pulls[-1])
+        await node.read_ahead.manifest_served(location, found, pull_request.pulls[-1] if pull_request else None)
     if clients.is_peerd_command(request.scope["headers"]):
         listed = children(found.data, found.media_type)
         node.pulls.of_commands.manifest_sent(location, found.digest, listed, time.monotonic() - began)
