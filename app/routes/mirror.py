@@ -189,7 +189,8 @@ async def _respond_with_blob(request: Request, location: BlobInRegistry, asked: 
     timeout = replace(node.mirror_timeout, is_repeated=True)  # A fallback would cost one more copy of the blob.
     with _part_of_pull(request, location) as pull_request:
         if pull_request is not None and node.step_aside is not None and request.method == "GET":
-            is_next = clients.asks_registry_next(request.scope["headers"]) and asked["range_"] is None
+            sent = request.scope["headers"]
+            is_next = clients.asks_registry_next(sent) and clients.falls_back(sent)
             await node.step_aside.check(location, pull_request.pulls[-1], asks_registry_next=is_next)
         async with _mirror_timeout(request, partial(node.access.activity, location), timeout):
             found = await node.access.find(location)
