@@ -141,7 +141,9 @@ class BlobFinder:
         self._uncached = Uncached(reader.cache, sources.upstream, reader.downloader)
         self.turns = sources.turns
         self.openings = Openings(sources.limits, reader.cache.chunk_size)
-        self._versions = FileVersions(sources.upstream, reader.replaced, resolver, self.openings, sources.turns)
+        self._versions = FileVersions(
+            sources.upstream, reader.replaced, resolver, self.keys, self.openings, sources.turns
+        )
         self._known_sizes = known_sizes
         self.cache = reader.cache
         self.resolver = resolver

@@ -7,11 +7,12 @@ cached, the response is passed on to the client. Later requests for an uncacheab
 
 import time
 from collections.abc import Mapping
-from dataclasses import replace
+from dataclasses import dataclass, replace
 
 from cachetools import LRUCache
 
 from app.content.file_headers import Fields, may_be_stored, secrets
+from app.content.key import ContentKey
 from app.content.location import FileAtUrl
 from app.content.names import Name, Resolution
 from app.content.opening import FIRST_BYTE, Opening, OpenResponse
@@ -20,26 +21,28 @@ from app.content.source import Stat, Turns, Upstream
 from app.content.url_digest import digest_in_path
 from app.download.openings import Openings, may_work_once
 from app.download.replaced_files import ReplacedFiles
+from app.resolver.file_keys import FileKeys
 from app.resolver.resolver import Resolver
 
 UNCACHEABLE_MAX = 4096
 """The maximum number of URLs for which a node remembers whether their last response could be cached."""
 
 
+@dataclass(eq=False, repr=False)
 class FileVersions:
     """Asks upstream for the versions of files. A version that must not be cached is returned without a validator.
 
     All methods that ask upstream raise the errors of `Upstream.stat`.
     """
 
-    def __init__(
-        self, upstream: Upstream, replaced: ReplacedFiles, resolver: Resolver, openings: Openings, turns: Turns
-    ) -> None:
-        self._upstream = upstream
-        self._resolver = resolver
-        self._openings = openings
-        self._turns = turns
-        self._replaced = replaced
+    _upstream: Upstream
+    _replaced: ReplacedFiles
+    _resolver: Resolver
+    _keys: FileKeys
+    _openings: Openings
+    _turns: Turns
+
+    def __post_init__(self) -> None:
         self._uncacheable: LRUCache[tuple[Name, bool], bool] = LRUCache(UNCACHEABLE_MAX)
 
     def is_uncacheable(self, location: FileAtUrl) -> bool:
@@ -83,11 +86,15 @@ class FileVersions:
         return opening.first_range
 
     async def _is_new(self, location: FileAtUrl, name: Name) -> bool:
-        """Return whether no node knows a URL. Some signatures are part of its name, and hide a file that they have."""
-        may_hide = location.is_signed and (
-            digest_in_path(location.url) or named_url(location.url) != location.canonical_url
-        )
+        """Return whether no node knows a URL, or has the blob that it names.
+
+        Some signatures are part of a URL's name, and hide a file that nodes have.
+        """
+        digest = digest_in_path(location.url)
+        may_hide = location.is_signed and (digest or named_url(location.url) != location.canonical_url)
         if may_hide or _key(location) in self._uncacheable:
+            return False
+        if digest is not None and await self._keys.is_anywhere(ContentKey.of_digest(digest)):
             return False
         return not await self._resolver.known(name, Name.of_kept(name), Name.of_any_variant(name))
 
