@@ -19,7 +19,7 @@ from tests.support.waiting import wait_until
 pytestmark = [pytest.mark.system, pytest.mark.timeout(600)]
 
 WITH_EACH_HELM = pytest.mark.parametrize("release", ["Helm 3", "Helm 4"], indirect=True)
-PRODUCTION_CPU = "--set=peerd.resources.requests.cpu=250m"
+MORE_CPU = "--set=peerd.resources.requests.cpu=750m"
 WITHOUT_RESERVATION = "--set=peerd.skipPortReservation=true"
 WITH_RESERVATION = "--set=peerd.skipPortReservation=false"
 
@@ -112,12 +112,12 @@ class TestPortReservation:
         wait_until(lambda: release.create(service_at(30080), "--dry-run=server").returncode, "it applies", seconds=120)
         before = release.pods()
 
-        succeeded, printed = release.upgrade(WITH_RESERVATION, PRODUCTION_CPU)
+        succeeded, printed = release.upgrade(WITH_RESERVATION, MORE_CPU)
         assert not succeeded
         assert "ValidatingAdmissionPolicy 'company'" in printed
         assert "peerd.skipPortReservation=true" in printed
         assert release.pods() == before
-        succeeded, printed = release.upgrade(WITHOUT_RESERVATION, PRODUCTION_CPU)
+        succeeded, printed = release.upgrade(WITHOUT_RESERVATION, MORE_CPU)
         assert succeeded, printed
 
 
@@ -129,7 +129,7 @@ class TestUpgradeCheck:
         release.install_and_start()
         before = release.pods()
 
-        succeeded, printed = release.upgrade(PRODUCTION_CPU)
+        succeeded, printed = release.upgrade(MORE_CPU)
         assert not succeeded
         assert "must be less than or equal to cpu limit of 500m" in printed
         assert "peerd.resources" in printed
@@ -143,7 +143,7 @@ class TestUpgradeCheck:
         assert release.upgrade() == (True, ""), "the running values need no check"
         wait_until(lambda: not leftovers(), "nothing is left of the check", seconds=120)
 
-        succeeded, printed = release.upgrade(PRODUCTION_CPU, "--set=peerd.resources.limits.cpu=2")
+        succeeded, printed = release.upgrade(MORE_CPU, "--set=peerd.resources.limits.cpu=2")
         assert succeeded, printed
 
     def test_missing_priority_class(self, release: HelmRelease) -> None:
@@ -155,7 +155,7 @@ class TestUpgradeCheck:
     def test_full_quota_refuses_only_a_pod_that_needs_more(self, release: HelmRelease) -> None:
         release.install_and_start()
         add_quota(release, {"requests.cpu": "100m"})
-        for more in (PRODUCTION_CPU, "--set=peerd.takeOver=true"):
+        for more in (MORE_CPU, "--set=peerd.takeOver=true"):
             succeeded, printed = release.upgrade(more)
             assert not succeeded
             assert "exceeded quota: company" in printed

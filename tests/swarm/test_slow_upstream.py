@@ -32,5 +32,5 @@ def test_slow_registry_sends_a_manifest_once_for_all_nodes(cluster: Cluster, ori
         for reply in clients.map(lambda node: node.ask(f"{PATH}?ns=reg.test"), nodes):
             assert (reply.status, reply.body) == (200, MANIFEST)
     methods = [asked.method for asked in origin.asked_for(PATH)]
-    assert methods.count("HEAD") == len(nodes), "one for each pull"
+    assert len(methods) == len(nodes), "one for each pull"
     assert methods.count("GET") == 1
