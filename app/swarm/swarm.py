@@ -102,9 +102,7 @@ class Swarm:
         async def lease(planned: range) -> int:
             if not demand.awaited and self._nodes_joined_since(live_members):
                 raise FetchDeferred("nodes joined while this request waited for upstream; asking them first")
-            if content.opened_bytes and not chunk:  # Upstream is already sending these chunks.
-                return await self._lease(view, planned, selector)
-            stop = view.shard_of(chunk).stop if is_probe else view.range_stop(chunk)
+            stop = view.shard_of(chunk).stop if is_probe and not view.is_opened(chunk) else view.range_stop(chunk)
             return await self._lease(view, range(planned.start, min(planned.stop, stop)), selector)
 
         if content.location is not None:
@@ -386,14 +384,19 @@ class _ClusterView:
         """
         return chunk_hash(self.name, self.shard_of(chunk).start)
 
+    def is_opened(self, chunk: int) -> bool:
+        """Return whether upstream is already sending a range from `chunk` on, in response to the access check."""
+        return chunk == 0 and self.content.opened_bytes > 0
+
     def range_stop(self, chunk: int) -> int:
         """Return the chunk index (exclusive) at which a range request that begins at `chunk` must stop.
 
         If no other node fetches the blob, that is the end of the blob. Otherwise it is the end of the shard (the
-        consecutive chunks with the same owner), so that the nodes can divide the download.
+        consecutive chunks with the same owner), so that the nodes can divide the download. A range that has been opened
+        is not divided, because its rest would be sent twice.
         """
-        is_alone = not self._swarm.others(self.content)
-        return chunk_count(self.content.size, self._chunk_size) if is_alone else self.shard_of(chunk).stop
+        is_whole = self.is_opened(chunk) or not self._swarm.others(self.content)
+        return chunk_count(self.content.size, self._chunk_size) if is_whole else self.shard_of(chunk).stop
 
     def request(
         self, member: Member, chunk: int, seconds: float, without: frozenset[str] | None = None
