@@ -290,8 +290,9 @@ async def _build(
         metrics=metrics,
         tasks=tasks,
     )
-    read_ahead = None if access_control.skipped is None else ReadAhead(access_control.access, store, tasks)
-    if read_ahead is not None:
+    read_ahead = None
+    if access_control.skipped is not None:
+        read_ahead = ReadAhead(access_control.access, store, pulls.served_bytes, tasks)
         pulls.follow(read_ahead.pulled)
     hubs = open_hubs(
         settings.hub,

@@ -40,6 +40,7 @@ from app.download.reader import Reading
 from app.errors import PeerdError
 from app.pull_tracker.open_pull import OpenPull
 from app.pull_tracker.record import Pull
+from app.pull_tracker.served_bytes import ServedBytes
 from app.pull_tracker.watch import is_starved
 from app.resolver.manifests import FoundManifest
 
@@ -54,10 +55,11 @@ OTHER_PLATFORMS_MAX = 1024
 class ReadAhead:
     """Learns about the parts of each pulled image, and begins the downloads that no node can spare the registry."""
 
-    def __init__(self, access: ContentAccess, store: ContainerdStore, tasks: Tasks) -> None:
+    def __init__(self, access: ContentAccess, store: ContainerdStore, served: ServedBytes, tasks: Tasks) -> None:
         self._access = access
         self._facts = access.authorizer.facts
         self._store = store
+        self._served = served
         self._tasks = tasks
         self._of_other_platforms: LRUCache[Digest, None] = LRUCache(OTHER_PLATFORMS_MAX)
         self._is_lazy = False
@@ -92,7 +94,7 @@ class ReadAhead:
 
     async def _begin_all(self, manifest: ManifestInRegistry, parts: Sequence[BlobDescriptor]) -> None:
         if await self._is_pulling():
-            await asyncio.gather(*(self._begin(manifest, one.digest) for one in _within_limits(parts)))
+            await asyncio.gather(*(self._begin(manifest, one) for one in _within_limits(parts)))
 
     async def _is_pulling(self) -> bool:
         """Return whether containerd holds a lease for a pull. Other programs use its library to read only manifests."""
@@ -100,11 +102,12 @@ class ReadAhead:
             return await self._store.has_pull()
         return False
 
-    async def _begin(self, manifest: ManifestInRegistry, digest: Digest) -> None:
+    async def _begin(self, manifest: ManifestInRegistry, part: BlobDescriptor) -> None:
+        self._served.requested(part.digest, part.size)  # Otherwise the pull's record would say "from the cache".
         location = BlobInRegistry(
             manifest.registry,
             manifest.repository,
-            digest,
+            part.digest,
             manifest.authorization,
             requester=manifest.requester,
             has_pull_token=manifest.has_pull_token,

@@ -93,7 +93,7 @@ class ServedBytes:
         self._settled_at: LRUCache[Digest, float] = LRUCache(LAYERS_MAX)
 
     def requested(self, digest: Digest, size: int) -> None:
-        """Record that containerd has begun to read a blob of `size` bytes."""
+        """Record that containerd has begun to read a blob of `size` bytes, or that the node reads it ahead."""
         self._unsettled.setdefault(digest, _ServedBlob(size))
 
     def fetched(self, digest: Digest, kind: SourceKind, count: int) -> None:
