@@ -2,6 +2,7 @@
 
 import json
 from pathlib import Path
+from urllib.request import urlopen
 
 import pytest
 
@@ -31,8 +32,8 @@ def test_public_image_costs_one_question_for_each_pull_and_one_for_each_layer(wo
             wait_until_agreed(nodes)
         restart(nodes[0])
         assert {target: gets(nodes[0], target) for target in parts} == parts
-    # The questions, and the content itself.
-    assert [len(world.origin.asked_for(target.partition("?")[0])) for target in parts] == [9 + 1, 1 + 1]
+    # The manifest's first question is its download. That of the layer is not, because `gets` sends a condition.
+    assert [len(world.origin.asked_for(target.partition("?")[0])) for target in parts] == [9, 1 + 1]
 
 
 @pytest.mark.smoke
@@ -118,9 +119,11 @@ def test_what_a_hub_said_about_a_private_model_is_not_served_by_digest(
         assert len(digests) >= 4
         registries = ("reg.test", world.hub.url.removeprefix("http://"))
         requests = [(f"/v2/open/app/blobs/{digest}?ns={name}", None) for name in registries for digest in digests]
+        description = urlopen(f"{world.hub.url}/api/models/org/gated/revision/main").read()  # It needs no token.
         world.cause("500")
         for node in nodes:
-            assert not any(gets_all(node, requests).values())
+            served = filter(None, gets_all(node, requests).values())
+            assert [one for one in served if consent != "cluster" or not one.endswith(description)] == []
 
 
 def test_tag_of_a_private_repository_costs_one_denial_in_a_cluster(world: World, tmp_path: Path) -> None:
