@@ -290,10 +290,7 @@ async def _build(
         metrics=metrics,
         tasks=tasks,
     )
-    read_ahead = None
-    if access_control.skipped is not None:
-        read_ahead = ReadAhead(access_control.access, store, pulls.served_bytes, tasks)
-        pulls.follow(read_ahead.pulled)
+    read_ahead = None if access_control.skipped is None else ReadAhead(access_control.access, store, pulls, tasks)
     hubs = open_hubs(
         settings.hub,
         upstream.hub_api,

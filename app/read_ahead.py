@@ -40,8 +40,7 @@ from app.download.reader import Reading
 from app.errors import PeerdError
 from app.pull_tracker.open_pull import OpenPull
 from app.pull_tracker.record import Pull
-from app.pull_tracker.served_bytes import ServedBytes
-from app.pull_tracker.watch import is_starved
+from app.pull_tracker.watch import Pulls, is_starved
 from app.resolver.manifests import FoundManifest
 
 log = logging.getLogger(__name__)
@@ -55,16 +54,17 @@ OTHER_PLATFORMS_MAX = 1024
 class ReadAhead:
     """Learns about the parts of each pulled image, and begins the downloads that no node can spare the registry."""
 
-    def __init__(self, access: ContentAccess, store: ContainerdStore, served: ServedBytes, tasks: Tasks) -> None:
+    def __init__(self, access: ContentAccess, store: ContainerdStore, pulls: Pulls, tasks: Tasks) -> None:
         self._access = access
         self._facts = access.authorizer.facts
         self._store = store
-        self._served = served
+        self._served = pulls.served_bytes
         self._tasks = tasks
         self._of_other_platforms: LRUCache[Digest, None] = LRUCache(OTHER_PLATFORMS_MAX)
         self._is_lazy = False
+        pulls.follow(self._pulled)
 
-    def pulled(self, pull: Pull) -> None:
+    def _pulled(self, pull: Pull) -> None:
         """Note whether a finished pull has left its new layers to a lazy snapshotter, as the next one will then too."""
         if pull.snapshotter is not None or pull.bytes.sent:
             self._is_lazy = pull.snapshotter is not None
