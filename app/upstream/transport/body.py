@@ -262,28 +262,22 @@ async def copy_opened(
 
     `is_all` says that the body should end there. Its connection can then be used again.
     """
-    loop = asyncio.get_running_loop()
-    pending, count, due_at = bytearray(), 0, 0.0
-    failure: Exception | None = None
-    while count < size and failure is None:
+    count = 0
+    while count < size:
         try:
             async with stepped_timeout(silence_seconds):
                 data = await anext(body.stream, b"")
-                count += len(data)
-                surplus = await anext(body.stream, b"") if is_all and count == size else b""
+                is_last = is_all and count + len(data) >= size
+                if is_last and (count + len(data) > size or await anext(body.stream, b"")):
+                    raise SourceLied(f"upstream sends more than the expected {size} bytes")
         except (TimeoutError, UpstreamUnavailable) as error:
-            failure = error
-        else:
-            if surplus or (is_all and count > size):
-                raise SourceLied(f"upstream sends more than the expected {size} bytes")
-            pending += data[: len(data) - max(0, count - size)]
-            failure = None if data else ConnectionResetError("closed")
-        if pending and (failure or count >= size or len(pending) >= _ENOUGH_BYTES or loop.time() >= due_at):
-            await loop.run_in_executor(executor, sink.write, memoryview(pending))
-            pending, due_at = bytearray(), loop.time() + _READ_SECONDS_MAX
-    if failure is not None:
-        cause = reason(failure) if isinstance(failure, OSError) else failure
-        raise SourceUnavailable(f"upstream ended after {count} of {size} bytes: {cause}") from failure
+            cause = reason(error) if isinstance(error, OSError) else error
+            raise SourceUnavailable(f"upstream ended after {count} of {size} bytes: {cause}") from error
+        if not data:
+            raise SourceUnavailable(f"upstream ended after {count} of {size} bytes: closed")
+        # More arrives meanwhile, so the pieces of a fast response are large.
+        await asyncio.get_running_loop().run_in_executor(executor, sink.write, memoryview(data)[: size - count])
+        count += len(data)
 
 
 def _check_encoding(answer: UpstreamResponse, stat: Stat, accepts: Accepts | None) -> None:
