@@ -182,7 +182,7 @@ def test_correct_upstream_is_sufficient(
     repository, image = publish(origin, "in order", {})
     assert pull(running_containerd, tmp_path, node, repository, image) == []
     blobs = [origin.asked_for(f"/v2/{repository}/blobs/{layer}") for layer in image.layers]
-    assert [len(asked) for asked in blobs] == [2, 2], "once whether it is public, and once for its bytes"
+    assert [len(asked) for asked in blobs] == [1, 1], "the download also shows that it is public"
 
 
 @with_each_release

@@ -135,6 +135,8 @@ def test_what_must_not_be_shared_is_passed_on(
     origin: Origin, nodes: list[Node], case: str, sent: dict[str, str], headers: dict[str, str], copies: int
 ) -> None:
     url = origin.at(f"/stored/{case}", file(b"stored?", **sent))
+    if headers:  # The first GET of a new URL would also begin a download without them.
+        nodes[0].ask(f"/blobs/{url}", method="HEAD", headers=headers)
     assert [body(nodes[0], url, headers) for _ in range(2)] == [b"stored?"] * 2
     assert downloads(origin, f"/stored/{case}") == copies
     # S3's SDKs send the ETag back with each range.
@@ -172,6 +174,7 @@ def test_name_of_the_s3_operation_makes_no_second_file(
 ) -> None:
     path = f"/bucket/{copies}"
     url = origin.at(path, file(b"object", ETag=etag))
+    nodes[0].ask(f"/blobs/{url}", method="HEAD")  # The first GET of a new URL would begin a download in any case.
     assert body(nodes[0], f"{url}?x-id=GetObject") == body(nodes[0], url) == b"object"
     assert downloads(origin, path) == copies
 

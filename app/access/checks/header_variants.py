@@ -249,7 +249,8 @@ class Variants:
             raise _PlainRequestDenied
         if (request, version.validator) in self._timed_out:
             return None
-        if plain.opening is not None and plain.opening.held is not None:  # The client may need that response.
+        # This request may begin the download of a new file, but must not replace a response that the client needs.
+        if (opening := plain.opening) is not None and (opening.first_range is None or opening.held is not None):
             plain = replace(plain, opening=None)
         try:
             async with asyncio.timeout(seconds):
