@@ -17,6 +17,7 @@ from tests.containerd.fleet import REGISTRY_NAME, Fleet, running_fleet
 from tests.containerd.kubelet import pull_image
 from tests.containerd.registry import serving
 from tests.containerd.releases import Programs, with_each_release
+from tests.support.nodes import PATIENT
 from tests.support.oci import build_image
 from tests.support.registry import PASSWORD, USER
 from tests.upstream.certificates import Authority
@@ -32,7 +33,7 @@ LAYER_BYTES = 5 << 20
 def fleet(new_folder: Callable[[], Path], programs: Programs) -> Iterator[Fleet]:
     """One machine, and a registry that wants a password."""
     containerd = partial(Containerd, programs=programs)
-    with running_fleet(new_folder(), 1, with_password=True, containerd=containerd) as fleet:
+    with running_fleet(new_folder(), 1, *PATIENT, with_password=True, containerd=containerd) as fleet:
         yield fleet
 
 

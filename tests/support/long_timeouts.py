@@ -7,7 +7,7 @@ nodes have the product's timeouts.
 
 A patient node waits for its peers as long as it would in an overloaded cluster, and never takes one for slow. A stopped
 or killed peer is still noticed at once, because its port refuses connections. Nor does a patient node measure its own
-waits for CPU time, which would replace the causes in its pull records and add a finding.
+waits for CPU time, which would replace the causes in its pull records, add a finding, and make it step aside.
 
 The fork server imports this module by its file name, so it imports nothing from `tests`.
 """
