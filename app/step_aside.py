@@ -43,7 +43,7 @@ class StepAside:
     async def check(self, layer: BlobInRegistry, pull: OpenPull, *, asks_registry_next: bool) -> None:
         """Raise Starved if containerd should fetch a layer of its pull from the registry.
 
-        Only the first request for a layer can be declined, so that nothing is downloaded twice.
+        The first request for a layer decides, so that a download that has begun is not abandoned.
         """
         if layer.digest in pull.is_left:
             if pull.is_left[layer.digest] and not asks_registry_next:

@@ -196,7 +196,7 @@ def test_a_manifest_cannot_bring_the_layer_of_another_repository_to_a_node(fleet
     decoy = random_layer("decoy", 10_000)
     pull(first, fleet.registry.publish(image_of([decoy], label="decoy"), "decoy"))
     forged = image_of([decoy], label="forged", compressed=[secret.blobs[secret.layers[0]]])
-    del forged.blobs[secret.layers[0]]  # Whoever forges a manifest knows only the digest.
+    del forged.blobs[secret.layers[0]]  # The repository does not really have it.
     pull(first, fleet.registry.publish(forged, "app", "forged"))
     wait_for_state(victim, forged, f"failed: no node has {secret.layers[0]} as a part of this repository")
     assert secret.layers[0].hex not in f"{victim.contents()} {victim.containerd.blobs()}"
