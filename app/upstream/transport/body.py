@@ -267,14 +267,15 @@ async def copy_opened(
         try:
             async with stepped_timeout(silence_seconds):
                 data = await anext(body.stream, b"")
-                is_last = is_all and count + len(data) >= size
-                if is_last and (count + len(data) > size or await anext(body.stream, b"")):
-                    raise SourceLied(f"upstream sends more than the expected {size} bytes")
+                if is_all and count + len(data) == size:
+                    data += await anext(body.stream, b"")
         except (TimeoutError, UpstreamUnavailable) as error:
             cause = reason(error) if isinstance(error, OSError) else error
             raise SourceUnavailable(f"upstream ended after {count} of {size} bytes: {cause}") from error
         if not data:
             raise SourceUnavailable(f"upstream ended after {count} of {size} bytes: closed")
+        if is_all and count + len(data) > size:
+            raise SourceLied(f"upstream sends more than the expected {size} bytes")
         # More arrives meanwhile, so the pieces of a fast response are large.
         await asyncio.get_running_loop().run_in_executor(executor, sink.write, memoryview(data)[: size - count])
         count += len(data)
