@@ -66,7 +66,6 @@ class Ready:
         self._world, self._upstream, self._machines = world, world.upstream, world.machines.values()
         self._kept = world.kept
         self._named: set[tuple[Machine, Version, str | None]] = set()
-        self._kept_online: set[Version] = set()
         """With the digest in the entry, because an edit of that makes it another entry."""
         self._has_nodes_grant: dict[tuple[Machine, Version], bool] = {}
         """Whether a keeper was accepted with the credential of the nodes, or could learn from one that was."""
@@ -93,8 +92,6 @@ class Ready:
         self._named &= {_as_listed(one, version) for one in self._machines for version in one.ready()}
         for machine in self._machines:
             for version, client_group in machine.ready().items():
-                if not self._upstream.outage:
-                    self._kept_online.add(version)
                 self._check_client_group(machine, version, client_group)
                 if self._is_named_now(machine, version):
                     self._named.add(_as_listed(machine, version))
@@ -123,17 +120,14 @@ class Ready:
             self._world.excuse(violation, limit if client_group else None)
 
     def _limit_of_lost_deletion(self, machine: Machine, version: Version) -> Limit | None:
-        """A node has got a 404, and the keepers that knew it to be a deletion are gone, or none could ever ask."""
+        """A node has got a 404, and the keepers that knew it to be a deletion are gone."""
         upstream = self._upstream
         answers = upstream.answers_to(None, version.repository, since=machine.answers_before)
-        has_404 = any(
-            (one.node, one.status) == (machine.name, 404) and one.reference in version.parts for one in answers
-        )
+        has_404 = any((one.node, one.reference, one.status) == (machine.name, version.id, 404) for one in answers)
         is_known = any("deleted" in (one.why or "") for one in self._reports(machine, version))
         is_any_gone = any(one.is_cut_off or not one.process or one.has_lost_records for one in self._machines)
         is_unchecked = upstream.outage or time.monotonic() < upstream.outage_at + 2 * INTERVAL_SECONDS
-        has_no_witness = is_any_gone or version not in self._kept_online
-        return first_of({Limit.REFUSED_PART: has_404 and not is_known and has_no_witness and is_unchecked})
+        return first_of({Limit.REFUSED_PART: has_404 and not is_known and is_any_gone and is_unchecked})
 
     def _limit_of_knowledge(self, version: Version) -> Limit | None:
         """An outage can end between the anonymous request for a part and the next one, which may use a credential."""
