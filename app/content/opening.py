@@ -25,11 +25,13 @@ class UnreadBody:
     Attributes:
         span: the range of the file that the body has, or None for the whole file.
         stream: yields the bytes, and raises UpstreamUnavailable if the body ends too early or stalls.
+        copy_to: instead of `stream`, passes this many bytes to a function in a thread. Raises as `Candidate.fetch`.
         discard: is like `close`, but first reads a short body, so that the connection can be used again.
     """
 
     span: ByteRange | None
     stream: AsyncIterator[bytes]
+    copy_to: Callable[[Callable[[memoryview], None], int], Awaitable[None]]
     close: Callable[[], Awaitable[None]]
     discard: Callable[[], Awaitable[None]]
 

@@ -90,6 +90,13 @@ class Pool:
                 if use.handle is handle:
                     use.abort()
 
+    def release(self, handle: object) -> None:
+        """Let the `using` blocks that have this `handle` end without their connections, which others now own."""
+        with self._lock:
+            for use in self._uses:
+                if use.handle is handle:
+                    use.connection = None
+
     def close(self) -> None:
         """Close the idle connections, and abort all current and future requests, so that no thread keeps running."""
         with self._lock:

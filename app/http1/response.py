@@ -19,7 +19,7 @@ from app.http1.connection import NOT_YET, Connection
 from app.http1.parsing import NotHttp, Parsed
 
 _RECEIVED_BYTES = 8 << 10
-"""The read size for headers and chunked bodies. At most this much of a body is read together with the headers."""
+"""The read size for headers and chunked bodies."""
 
 # RFC 9110, sections 5.1 and 5.5; RFC 9112, section 3.2. Other characters could end the line and inject another one.
 _NAME = re.compile(r"[!#$%&'*+\-.^_`|~0-9A-Za-z]+")
@@ -63,6 +63,8 @@ concurrent readers would cause a thread switch for every record. Chunked bodies 
 class Response:
     """A response whose headers have been read. It marks its connection as reusable when the body has ended.
 
+    `received` has the first bytes of the response, if they have already been read from the connection.
+
     Attributes:
         status: the status code of the final response. Interim (1xx) responses are skipped.
         headers: the headers of the final response, with case-insensitive names.
@@ -72,13 +74,14 @@ class Response:
         silence_seconds: the timeout between two bytes.
     """
 
-    def __init__(self, connection: Connection, silence_seconds: float, until: float) -> None:
+    def __init__(self, connection: Connection, silence_seconds: float, until: float, received: bytes = b"") -> None:
         self.silence_seconds = silence_seconds
         self._connection = connection
         self._until = until
         self._filled = 0
         parsed = self._parsed = Parsed()
         try:
+            parsed.feed(received)
             while parsed.status < 200:
                 self._check_deadline(now := time.monotonic())
                 connection.in_thread(self._parse_more, min(silence_seconds, until - now))

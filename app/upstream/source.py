@@ -188,7 +188,8 @@ class UpstreamSource:
         `selection` has the request headers that select a range. If it is empty, or upstream does not send the range,
         the body is the whole file. The caller must close the body.
         """
-        chain = Chain(self._client, needs_alert=isinstance(location, FileAtUrl))  # A blob has its digest.
+        is_file = isinstance(location, FileAtUrl)
+        chain = Chain(self._client, self._connections, needs_alert=is_file)  # A blob has its digest.
 
         async def ask_for(headers: Mapping[str, str]) -> UpstreamResponse:
             send = sending(chain.get, headers)
@@ -196,7 +197,7 @@ class UpstreamSource:
 
         async with aclosing(chain):
             stat, span = await probe_file(ask_for, selection, str(location))
-            return chain.described(stat) if isinstance(location, FileAtUrl) else stat, chain.take_body(span)
+            return chain.described(stat) if is_file else stat, chain.take_body(span, stat.size)
 
     async def manifest_stat(self, location: ManifestInRegistry) -> ManifestStat:
         """Return the digest, media type and size of the current manifest. Raises the same errors as `stat`."""
@@ -272,10 +273,13 @@ class UpstreamSource:
         limited number of times, because another server behind the same URL may have the expected version. Raises the
         errors of `Candidate.fetch`.
         """
-        opening, opened_bytes = location.opening, content.opened_bytes
-        if opening is not None and not span.start and span.stop <= opened_bytes and (body := opening.take()):
-            await opening.aclose()  # This fetch has the leases, so other nodes need not wait any longer.
-            await self._connections.finish(body, sink, span.stop, is_all=span.stop == opened_bytes)
+        opening = location.opening
+        if opening is not None and not span.start and span.stop <= content.opened_bytes and (body := opening.take()):
+            try:
+                await opening.aclose()  # This fetch has the leases, so other nodes need not wait any longer.
+                await body.copy_to(sink.write, span.stop)
+            finally:
+                await body.close()
             return
         if span.start > 0 and (not content.stat.ranged or self._locations.ignores_ranges(location)):
             raise RangesUnsupported(f"upstream of {location} can only be read from the beginning")
@@ -320,7 +324,7 @@ class UpstreamSource:
             # compares versions anyway.
             {} if whole else {"Range": f"bytes={span.start}-{span.stop - 1}"},
             partial(check, stat=content.stat, accepts=accepts),
-            lambda response: copy_body(response, sink, len(span), from_whole=whole and not span.covers(content.size)),
+            partial(copy_body, write=sink.write, size=len(span), from_whole=whole and not span.covers(content.size)),
         )
 
     async def _transfer(

@@ -103,7 +103,8 @@ async def test_connection_of_a_failed_transfer_is_not_reused(
 
     def submit_after_queued(work: Callable) -> Future:
         """The queued transfer runs just before the next one."""
-        queued.pop()()
+        with pytest.raises(ConnectionAbortedError):
+            queued.pop()()
         return submit(work)
 
     async with upstream(script) as store:
@@ -168,6 +169,6 @@ async def test_refusal_during_another_response_is_about_connections(source: Upst
         first = asyncio.create_task(fetch(source, what, 0, 9))
         await until(lambda: source._connections._receiving)
         with pytest.raises(TooManyConnections):
-            await source.fetch(what, what.location, ByteRange(9, 20), None)
+            await fetch(source, what, 9, 20)
         may_end.set()
         assert await first == DATA[:9]

@@ -3,7 +3,8 @@
 The transport below httpx gets its connections from the `Dialler`, so the guard checks all of them. The transport shares
 its connection pool with the file transfers, so the download of a file's first chunk can reuse the connection on which
 the file's size was requested. The dialler sets up proxies and TLS. httpcore is used only to send one HTTP/1.1 request
-at a time on such a connection, and to parse its response.
+at a time on such a connection, and to parse its response. A body that goes to the cache is left to a thread, which
+takes over the connection (`BegunResponse`).
 """
 
 import asyncio
@@ -41,6 +42,9 @@ Passing the headers there hides them from httpx's client, which would otherwise 
 `Location` that browsers accept.
 """
 
+BEGUN = "peerd.begun"
+"""The key in an httpx response's `extensions` for its `BegunResponse`."""
+
 CONNECTIONS_MAX = 512
 """The maximum number of concurrent requests on the event loop. Further requests wait.
 
@@ -54,6 +58,15 @@ _BUFFER_BYTES = 256 << 10
 
 TLS delivers data in records of 16 KiB, and passing each record through httpcore would be slow.
 """
+
+
+@dataclass(frozen=True, slots=True)
+class BegunResponse:
+    """A connection within a response. `received` has what was read of it: the headers, and perhaps some of the body."""
+
+    route: Route
+    connection: Connection
+    received: bytes = field(repr=False)
 
 
 class GuardedTransport(httpx.AsyncBaseTransport):
@@ -85,33 +98,34 @@ class GuardedTransport(httpx.AsyncBaseTransport):
                     await stack.enter_async_context(slot)
             except TimeoutError:
                 raise UpstreamUnavailable(f"all connections of this node to {route.origin} are in use") from None
-            response = None
             if (idle := self._pool.take(route)) is not None:
                 # Upstream may close an idle connection at any time, and then probably has closed all of them.
                 with suppress(OSError):
-                    response = await self._send(sent, idle, stack)
-            if response is None:
-                connection = await self._dialler.dial(route, tunnel_seconds=self._seconds)
-                response = await self._send(sent, connection, stack)
-            headers = Headers(response.headers)
-            return httpx.Response(
-                response.status, stream=_HttpxBody(response, stack.pop_all()), extensions={HEADERS: headers}
-            )
+                    return await self._send(sent, idle, stack)
+            return await self._send(sent, await self._dialler.dial(route, tunnel_seconds=self._seconds), stack)
 
-    async def _send(self, request: httpcore.Request, connection: Connection, held: AsyncExitStack) -> httpcore.Response:
-        """Send `request` on `connection`, and return the response. The connection is in use until `held` is closed."""
+    async def _send(self, request: httpcore.Request, connection: Connection, held: AsyncExitStack) -> httpx.Response:
+        """Send `request` on `connection`, and return the response, which takes over `held` and the connection."""
+        route: Route = request.extensions[ROUTE]
+        stream = _HttpcoreStream(connection, request.extensions[NEEDS_ALERT])
+        protocol = httpcore.AsyncHTTP11Connection(request.url.origin, stream)
+
+        def mark_if_reusable() -> None:
+            if protocol.is_idle():
+                connection.is_reusable = True
+
         async with AsyncExitStack() as stack:
-            stack.enter_context(self._pool.using(request.extensions[ROUTE], lambda: connection, handle=request))
-            stream = _HttpcoreStream(connection, request.extensions[NEEDS_ALERT])
-            protocol = httpcore.AsyncHTTP11Connection(request.url.origin, stream)
-            stack.callback(lambda: setattr(connection, "is_reusable", protocol.is_idle()))
+            stack.enter_context(self._pool.using(route, lambda: connection, handle=connection))
+            stack.callback(mark_if_reusable)
             if on_connected := request.extensions[ON_CONNECTED]:
                 on_connected()
             with _converting_errors():
                 response = await protocol.handle_async_request(request)
             stack.push_async_callback(response.aclose)
             held.push_async_exit(stack.pop_all())
-            return response
+        stream.has_headers = True
+        extensions = {HEADERS: Headers(response.headers), BEGUN: BegunResponse(route, connection, stream.beginning)}
+        return httpx.Response(response.status, stream=_HttpxBody(response, held.pop_all()), extensions=extensions)
 
 
 @contextmanager
@@ -146,11 +160,15 @@ class _HttpcoreStream(httpcore.AsyncNetworkStream):
     httpcore has the same error for a missing response and for an invalid response. This class tells them apart. If the
     server hangs up before the first byte, `read` raises a connection error. If the connection breaks later, `read`
     raises NotHttp.
+
+    `beginning` collects the received bytes until `has_headers` is set.
     """
 
     connection: Connection
     needs_alert: bool
     received_bytes: int = 0
+    beginning: bytes = b""
+    has_headers: bool = False
     postponed: OSError | None = None
 
     async def write(self, buffer: bytes, timeout: float | None = None) -> None:  # noqa: ARG002, ASYNC109
@@ -166,6 +184,8 @@ class _HttpcoreStream(httpcore.AsyncNetworkStream):
         if not data and not self.received_bytes:
             raise ConnectionResetError("closed before a response")
         self.received_bytes += len(data)
+        if not self.has_headers:
+            self.beginning += data
         return data
 
     def _receive(self, max_bytes: int) -> bytes:
@@ -207,11 +227,13 @@ class StreamedUpstreamResponse:
         headers: the response's headers, whose names are case-insensitive.
         body: yields the body's bytes, without decoding any `Content-Encoding`. Raises UpstreamUnavailable if the body
             ends too early or stalls.
+        begun: lets `ByteConnections.finish` read the body instead.
     """
 
     status: int
     headers: Mapping[str, str] = field(repr=False)
     body: AsyncIterator[bytes] = field(repr=False)
+    begun: BegunResponse
 
     @property
     def stated_size(self) -> int:
@@ -324,7 +346,8 @@ class ControlClient:
             except OSError as error:
                 raise UpstreamDown(_too_late(hop, seconds)) if limit.expired() else route.failed(error) from error
             body = await stack.enter_async_context(aclosing(self._pieces(response, route)))
-            yield StreamedUpstreamResponse(response.status_code, response.extensions[HEADERS], body)
+            extensions = response.extensions
+            yield StreamedUpstreamResponse(response.status_code, extensions[HEADERS], body, extensions[BEGUN])
 
     async def _pieces(self, response: httpx.Response, route: Route) -> AsyncGenerator[bytes]:
         raw_body = response.aiter_raw()

@@ -10,17 +10,14 @@ the file's beginning, or for its first byte. `HEAD` would fail for URLs that are
 that ranges work. Some servers reject the `Range` header, so the request is then repeated without it.
 """
 
-import asyncio
 import contextlib
 from collections.abc import Awaitable, Callable, Mapping
-from concurrent.futures import Executor
 
-from app.concurrency.timeouts import stepped_timeout
 from app.content.byte_range import ByteRange, ContentRange
-from app.content.opening import FIRST_BYTE, UnreadBody
-from app.content.source import Sink, Stat
+from app.content.opening import FIRST_BYTE
+from app.content.source import Stat
 from app.content.validator import Validator
-from app.errors import ContentChanged, RangesUnsupported, SourceLied, SourceUnavailable, UpstreamUnavailable
+from app.errors import ContentChanged, RangesUnsupported, SourceLied, SourceUnavailable
 from app.http1 import Response
 from app.upstream.messages import UpstreamResponse, failure
 from app.upstream.transport.dialler import reason
@@ -222,12 +219,12 @@ def refuse_partial(answer: UpstreamResponse, what: str) -> None:
         raise failure(answer, what)
 
 
-def copy_body(response: Response, sink: Sink, size: int, *, from_whole: bool = False) -> None:
-    """Write a response's body to `sink`. Blocks, so call it in a thread.
+def copy_body(response: Response, write: Callable[[memoryview], None], size: int, *, from_whole: bool) -> None:
+    """Pass a response's body to `write`. Blocks, so call it in a thread.
 
     Args:
         response: a response whose body has not been read yet.
-        sink: receives the bytes.
+        write: receives the bytes, as `Sink.write` does.
         size: the expected number of bytes.
         from_whole: whether to read only the first `size` bytes of a longer body.
 
@@ -238,47 +235,21 @@ def copy_body(response: Response, sink: Sink, size: int, *, from_whole: bool = F
     """
     count = 0
 
-    def write(data: memoryview) -> None:
+    def counting(data: memoryview) -> None:
         nonlocal count
         count += len(data)
         if count > size:
             raise SourceLied(f"upstream sends more than the expected {size} bytes")
-        sink.write(data)
+        write(data)
 
     # Ask for one byte more than expected, to notice a body that is too long.
     bytes_max = size if from_whole else size + 1
     try:
-        response.copy_to(write, bytes_max, enough_bytes=_ENOUGH_BYTES, seconds_max=_READ_SECONDS_MAX)
+        response.copy_to(counting, bytes_max, enough_bytes=_ENOUGH_BYTES, seconds_max=_READ_SECONDS_MAX)
     except OSError as error:
         raise SourceUnavailable(f"upstream ended after {count} of {size} bytes: {reason(error)}") from error
     if count < size or (response.is_over and response.length):
         raise SourceUnavailable(f"upstream ended after {count} of {size} bytes: closed")
-
-
-async def copy_opened(
-    body: UnreadBody, sink: Sink, size: int, executor: Executor, *, is_all: bool, silence_seconds: float
-) -> None:
-    """Write the first `size` bytes of the response to an access check to `sink`. Raises the errors of `copy_body`.
-
-    `is_all` says that the body should end there. Its connection can then be used again.
-    """
-    count = 0
-    while count < size:
-        try:
-            async with stepped_timeout(silence_seconds):
-                data = await anext(body.stream, b"")
-                if is_all and count + len(data) == size:
-                    data += await anext(body.stream, b"")
-        except (TimeoutError, UpstreamUnavailable) as error:
-            cause = reason(error) if isinstance(error, OSError) else error
-            raise SourceUnavailable(f"upstream ended after {count} of {size} bytes: {cause}") from error
-        if not data:
-            raise SourceUnavailable(f"upstream ended after {count} of {size} bytes: closed")
-        if is_all and count + len(data) > size:
-            raise SourceLied(f"upstream sends more than the expected {size} bytes")
-        # More arrives meanwhile, so the pieces of a fast response are large.
-        await asyncio.get_running_loop().run_in_executor(executor, sink.write, memoryview(data)[: size - count])
-        count += len(data)
 
 
 def _check_encoding(answer: UpstreamResponse, stat: Stat, accepts: Accepts | None) -> None:

@@ -1,9 +1,10 @@
 """Sends the chain of requests that leads to a file (challenges, redirects), and leaves the file's body unread."""
 
 import time
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from contextlib import AsyncExitStack
 from dataclasses import replace
+from functools import partial
 
 from app.content import file_headers, freshness
 from app.content.byte_range import ByteRange
@@ -11,6 +12,8 @@ from app.content.opening import UnreadBody
 from app.content.source import Stat
 from app.upstream.messages import Hop, UpstreamResponse
 from app.upstream.transport.async_client import ControlClient, StreamedUpstreamResponse
+from app.upstream.transport.body import copy_body
+from app.upstream.transport.connections import ByteConnections
 
 
 class Chain:
@@ -22,8 +25,9 @@ class Chain:
 
     _last: StreamedUpstreamResponse
 
-    def __init__(self, client: ControlClient, *, needs_alert: bool) -> None:
+    def __init__(self, client: ControlClient, connections: ByteConnections, *, needs_alert: bool) -> None:
         self._client = client
+        self._connections = connections
         self._needs_alert = needs_alert
         self._asked_at = time.time()
         self._redirects: list[freshness.StatusAndHeaders] = []
@@ -54,16 +58,23 @@ class Chain:
             freshness=freshness.of_chain(responses, asked_at=self._asked_at, now=time.time()),
         )
 
-    def take_body(self, span: ByteRange | None) -> UnreadBody:
-        """Return the unread body of the last response, which the caller must close. `span` is the body's range."""
+    def take_body(self, span: ByteRange | None, size: int | None) -> UnreadBody:
+        """Return the unread body of the last response, which the caller must close.
+
+        `span` is the body's range, or None if it is the whole file, which has `size` bytes.
+        """
         response = self._last
         taken = self._open.pop_all()
+
+        async def copy_to(write: Callable[[memoryview], None], count: int) -> None:
+            copy = partial(copy_body, write=write, size=count, from_whole=count != (len(span) if span else size))
+            await self._connections.finish(response.begun, copy)
 
         async def discard() -> None:
             async with taken:
                 await response.drain()
 
-        return UnreadBody(span, response.body, taken.aclose, discard)
+        return UnreadBody(span, response.body, copy_to, taken.aclose, discard)
 
     async def aclose(self) -> None:
         """Close the last response."""

@@ -1,19 +1,18 @@
 """File transfers from upstreams. The event loop opens or reuses a connection, and a thread makes one request on it."""
 
 import asyncio
+import math
 import threading
 from collections.abc import Callable, Iterator, Mapping
 from concurrent.futures import Executor
 from contextlib import contextmanager, suppress
 
-from app.content.opening import UnreadBody
-from app.content.source import Sink
-from app.errors import TooManyConnections, without_frames
-from app.http1 import Connection, Pool, Response, ask
+from app.errors import SourceUnavailable, TooManyConnections, without_frames
+from app.http1 import Connection, NotHttp, Pool, Response, ask
 from app.upstream.hosts import Hosts
 from app.upstream.messages import Hop, UpstreamResponse
 from app.upstream.policy.url import Origin
-from app.upstream.transport.body import copy_opened
+from app.upstream.transport.async_client import BegunResponse
 from app.upstream.transport.dialler import Dialler, Route
 
 # Unneeded bodies up to this size are read to their end, which is cheaper than another TLS handshake.
@@ -101,13 +100,21 @@ class ByteConnections:
             # Upstream may close an idle connection at any time. A GET is safe to repeat (RFC 9110, section 9.2.2).
             idle = None
 
-    async def finish(self, body: UnreadBody, sink: Sink, size: int, *, is_all: bool) -> None:
-        """Write the beginning of a response that is already open to `sink`, and close it; see `copy_opened`."""
+    async def finish(self, begun: BegunResponse, read_body: Callable[[Response], None]) -> None:
+        """Take over a response whose headers the event loop has read, and call `read_body` with it in a thread.
+
+        Cancelling works as for `exchange`. Raises SourceUnavailable, and the errors of `read_body`.
+        """
+
+        def transfer(connection: Connection) -> None:
+            with self._receiving_from(begun.route.origin):
+                read_body(Response(connection, self._read_timeout_seconds, math.inf, begun.received))
+
+        self._pool.release(begun.connection)
         try:
-            seconds = self._read_timeout_seconds
-            await copy_opened(body, sink, size, self._executor, is_all=is_all, silence_seconds=seconds)
-        finally:
-            await body.close()
+            await self._in_thread(transfer, begun.route, begun.connection)
+        except NotHttp as error:
+            raise SourceUnavailable(str(error)) from error
 
     @contextmanager
     def _receiving_from(self, origin: Origin) -> Iterator[None]:
@@ -130,9 +137,7 @@ class ByteConnections:
             raise TooManyConnections(f"{origin} answers {answer.status} while it sends other responses")
         return answer
 
-    async def _in_thread(
-        self, transfer: Callable[[Connection], UpstreamResponse | OSError], route: Route, connection: Connection
-    ) -> UpstreamResponse | OSError:
+    async def _in_thread[T](self, transfer: Callable[[Connection], T], route: Route, connection: Connection) -> T:
         """Run `transfer` on `connection` in a thread, and return its result.
 
         The thread owns the connection and returns it to the pool. The event loop may only shut the connection down.
@@ -143,9 +148,11 @@ class ByteConnections:
         done = asyncio.Event()
         is_wanted = True
 
-        def work() -> UpstreamResponse | OSError:
+        def work() -> T:
             with self._pool.using(route, lambda: connection, handle=done):
-                return transfer(connection) if is_wanted else ConnectionAbortedError()
+                if not is_wanted:
+                    raise ConnectionAbortedError
+                return transfer(connection)
 
         def wake(_: object) -> None:
             with suppress(RuntimeError):  # The event loop is closed.

@@ -34,7 +34,6 @@ from app.upstream.messages import Hop, UpstreamResponse
 from app.upstream.retry import RetryPolicy
 from app.upstream.source import UpstreamSource
 from app.upstream.transport.async_client import ControlClient, StreamedUpstreamResponse
-from app.upstream.transport.connections import ByteConnections
 from peerd_gossip import Member, MemberState, key_hash
 from tests.search.histories import provider
 from tests.search.histories.loop import PROCESS, blocking
@@ -277,11 +276,8 @@ def _as_check(function: Callable[..., Awaitable[Any]]) -> Callable[..., Awaitabl
 class RegistryClient(ControlClient):
     """Stands in for `ByteConnections` too."""
 
-    finish = ByteConnections.finish
-    _read_timeout_seconds = 5.0
-
     def __init__(self, *_: object, **__: object) -> None:
-        self._executor = None
+        pass
 
     async def send(
         self, method: str, hop: Hop, *, headers: Mapping[str, str], on_connected=None, **_: Any
@@ -315,10 +311,13 @@ class RegistryClient(ControlClient):
     async def stream(self, method: str, hop: Hop, *, headers: Mapping[str, str], **_: object) -> AsyncIterator[Any]:
         answer = await self.send(method, hop, headers=headers)
         async with aclosing(self._body(answer)) as body:
-            yield StreamedUpstreamResponse(answer.status, answer.headers, body)
+            yield StreamedUpstreamResponse(answer.status, answer.headers, body, begun=answer)
 
     async def _body(self, answer: UpstreamResponse) -> AsyncGenerator[bytes]:
         yield answer.body
+
+    async def finish(self, begun: UpstreamResponse, read_body: Any) -> None:
+        read_body(_Response(Reply(begun.status, begun.headers, begun.body)))
 
     async def exchange(self, hop: Hop, headers: Mapping[str, str], receive: Any, **_: object) -> UpstreamResponse:
         answer = await self.send("GET", hop, headers=headers)
