@@ -74,6 +74,8 @@ Then the node inspects its copy of that version (`rules.CopyState`), and takes t
     UNAUTHORIZED   DOWNLOAD   NOTHING                     NOTHING
     SOUND          NOTHING    NOTHING                     NOTHING
 
+If the first DOWNLOAD of an image gets a 404 for a part, the state is Deleted after all, and COPY_FROM_PEERS follows.
+
 To inspect a complete copy, the node makes a *dry run*: it pulls the copy as each kind of client would without upstream
 (`app.access.background.readiness`). The first kind of client that succeeds is the copy's *client group*. If no client
 is authorized, the copy is UNAUTHORIZED. If the pull needs something that the copy lacks, the copy is DAMAGED. A

@@ -3,12 +3,12 @@
 import asyncio
 import time
 from collections.abc import AsyncIterator, Mapping
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from dataclasses import replace
 from functools import partial
 
 from app.access.background.readiness import Servable, Unservable
-from app.errors import ContentError, NotCached, PeerdError, UpstreamUnavailable
+from app.errors import ContentError, ContentUnknown, NotCached, PeerdError, UpstreamUnavailable
 from app.keep.formats import KeptCopy
 from app.keep.goal import Goal, GoalProgress
 from app.keep.kinds import KeepContext, KeptContent, content_of
@@ -75,7 +75,11 @@ class Syncer:
         if (via := _DOWNLOADS.get(next_step(copy, upstream_state))) is not None:
             if copy is not CopyState.MISSING:
                 progress.is_checked = False
-            await self._download(content, progress, via)
+            try:
+                await self._download(content, progress, via)
+            except ContentUnknown as error:
+                if not await self._copy_deleted(content, progress, error):
+                    raise
             await self._check_readiness(content, progress)
         progress.is_checked = True
 
@@ -164,6 +168,17 @@ class Syncer:
                 await self._check_successor(content, kept_copy, upstream_state)
                 self._kept_copies.put(content.goal.id, kept_copy)
                 progress.access = None
+
+    async def _copy_deleted(self, content: KeptContent, progress: GoalProgress, error: ContentUnknown) -> bool:
+        """Copy a version from other nodes if its download has shown it to be deleted. Return whether that worked."""
+        before = progress.upstream_state
+        with suppress(PeerdError):
+            if isinstance(before, Resolved) and (deleted := await content.deleted_by(progress, error)) is not None:
+                progress.upstream_state = deleted
+                await self._download(content, progress, Via.COPY)
+                return True
+        progress.upstream_state = before
+        return False
 
     async def _check_successor(self, content: KeptContent, new: KeptCopy, upstream_state: UpstreamState) -> None:
         """Before `new` replaces a complete older version, simulate pulls of it, which collects their facts.

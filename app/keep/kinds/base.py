@@ -84,6 +84,10 @@ class KeptContent(ABC):
         Raises PeerdError if neither upstream nor any node knows a version.
         """
 
+    async def deleted_by(self, progress: GoalProgress, error: ContentUnknown) -> Deleted | None:
+        """Return the state of upstream if a download's 404 shows that a part was deleted; otherwise None."""
+        return None
+
     async def is_at_upstream(self) -> bool | None:
         """Return whether upstream still has all of the content. The requests bypass all caches.
 

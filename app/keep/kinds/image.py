@@ -71,6 +71,12 @@ class KeptImage(KeptContent):
             return await self._without_upstream(progress, error)
         return Resolved(version)
 
+    @override
+    async def deleted_by(self, progress: GoalProgress, error: ContentUnknown) -> Deleted | None:
+        """A cleanup may leave the tag. That counts only for the first copy, which replaces no complete version."""
+        state = None if self.kept_copy else await self._without_upstream(progress, error)
+        return state if isinstance(state, Deleted) else None
+
     async def _ask_for_tag(self) -> SeenVersion:
         found = await self._access.find_manifest(self._image.location, Staleness.NEVER)
         return SeenVersion(str(found.digest), found.seen_at, was_named=True)

@@ -408,6 +408,15 @@ EXAMPLES = {
         _step("read", "a", "alice", CLOSED_INDEX, then=2),
         seed=34,
     ),
+    "image-is-listed-after-a-cleanup": _history(
+        _step("pull", "c", "alice", OPEN_INDEX, then=0.5),
+        _step("read_in_pod", "b", "alice", OPEN_INDEX, then=0.5),
+        _step("lose", OPEN_INDEX, "manifests", then=5),
+        _step("list", ALL, OPEN_INDEX, None, 2, then=9),
+        OUTAGE,
+        pools="xxx",
+        has_tokens=True,
+    ),
     "two-images-lose-a-part": _history(
         _listed(CLOSED),
         _listed(OTHER),

@@ -67,6 +67,8 @@ class Ready:
         self._kept = world.kept
         self._named: set[tuple[Machine, Version, str | None]] = set()
         """With the digest in the entry, because an edit of that makes it another entry."""
+        self._checked: set[tuple[Machine, str]] = set()
+        """The entries that a keeper has checked while upstream was up, with or without success."""
         self._has_nodes_grant: dict[tuple[Machine, Version], bool] = {}
         """Whether a keeper was accepted with the credential of the nodes, or could learn from one that was."""
         self._late_denial_at: float | None = None
@@ -91,6 +93,9 @@ class Ready:
     def check(self) -> None:
         self._named &= {_as_listed(one, version) for one in self._machines for version in one.ready()}
         for machine in self._machines:
+            if not self._is_unchecked:
+                ends = ("ready",) if machine.is_short_of_room else ("ready", "failed")
+                self._checked |= {(machine, one.id) for one in machine.reports() if one.state in ends}
             for version, client_group in machine.ready().items():
                 self._check_client_group(machine, version, client_group)
                 if self._is_named_now(machine, version):
@@ -105,6 +110,11 @@ class Ready:
                 elif not self.was_ready(machine, version):
                     self._has_nodes_grant[machine, version] = self._can_inherit(machine, version)
 
+    @property
+    def _is_unchecked(self) -> bool:
+        """Whether upstream is down, or was so recently that keepers may not have asked it since."""
+        return bool(self._upstream.outage) or time.monotonic() < self._upstream.outage_at + 2 * INTERVAL_SECONDS
+
     def _is_named_now(self, machine: Machine, version: Version) -> bool:
         """While the list has an invalid entry, the ready one may be from before a digest was added."""
         has_two_entries = machine.has_typo and version.tag in machine.pinned
@@ -117,6 +127,7 @@ class Ready:
         if client_group is None or (is_public and client_group != "everybody"):
             violation = Violation(4, f"{machine.name} calls {version} ready for {client_group}")
             limit = self._limit_of_knowledge(version) or self._limit_of_lost_deletion(machine, version)
+            limit = limit or self._limit_of_first_check(machine, version)
             self._world.excuse(violation, limit if client_group else None)
 
     def _limit_of_lost_deletion(self, machine: Machine, version: Version) -> Limit | None:
@@ -126,8 +137,17 @@ class Ready:
         has_404 = any((one.node, one.reference, one.status) == (machine.name, version.id, 404) for one in answers)
         is_known = any("deleted" in (one.why or "") for one in self._reports(machine, version))
         is_any_gone = any(one.is_cut_off or not one.process or one.has_lost_records for one in self._machines)
-        is_unchecked = upstream.outage or time.monotonic() < upstream.outage_at + 2 * INTERVAL_SECONDS
-        return first_of({Limit.REFUSED_PART: has_404 and not is_known and is_any_gone and is_unchecked})
+        return first_of({Limit.REFUSED_PART: has_404 and not is_known and is_any_gone and self._is_unchecked})
+
+    def _limit_of_first_check(self, machine: Machine, version: Version) -> Limit | None:
+        """A node has got a 404, and the outage has begun before its keeper's first check could show a deletion."""
+        answers = self._upstream.answers_to(None, version.repository, since=machine.answers_before)
+        has_404 = any(
+            (one.node, one.status) == (machine.name, 404) and one.reference in version.parts for one in answers
+        )
+        keepers = [machine] if version in machine.ready() else self._machines
+        checks = {(keeper, one.id) for one in self._reports(machine, version) for keeper in keepers}
+        return first_of({Limit.REFUSED_PART: has_404 and self._is_unchecked and self._checked.isdisjoint(checks)})
 
     def _limit_of_knowledge(self, version: Version) -> Limit | None:
         """An outage can end between the anonymous request for a part and the next one, which may use a credential."""
@@ -135,8 +155,7 @@ class Ready:
         given = [one.at for one in upstream.answers_to(None, version.repository) if one.reference in version.parts]
         if not any(0 <= at - end < ANONYMOUS_SECONDS for at in given for end in upstream.outage_ends):
             return None
-        is_unchecked = upstream.outage or time.monotonic() < upstream.outage_at + 2 * INTERVAL_SECONDS
-        return first_of({Limit.NOT_KNOWN_AS_PUBLIC: not upstream.has(version), Limit.NEXT_CHECK: is_unchecked})
+        return first_of({Limit.NOT_KNOWN_AS_PUBLIC: not upstream.has(version), Limit.NEXT_CHECK: self._is_unchecked})
 
     def _was_given_to_node(self, version: Version, machine: Machine) -> bool:
         answers = self._upstream.answers_to(ROBOT, version.repository, since=machine.answers_before)
@@ -187,6 +206,7 @@ class Ready:
             is_narrow = any(one.ready().get(version) == "nodes" for one in self._machines)
             limit = limit or (self._limit_of_knowledge(version) if is_narrow else None)
             limit = limit or self._limit_of_404(machine, version) or self._limit_of_lost_deletion(machine, version)
+            limit = limit or self._limit_of_first_check(machine, version)
             return self._for_all(Promise(4, machine, (None,), version, limit))
         if self._is_said_to_be_for_all(machine, version) or self._must_be_for_all(machine, version):
             return self._for_all(Promise(4, machine, (None,), version, limit or self._limit_of_node(machine, version)))
