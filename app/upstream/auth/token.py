@@ -40,12 +40,14 @@ from app.content.location import Login as LoginMode
 from app.content.login_pages import is_html
 from app.content.pull_token import PullToken, unwrapped
 from app.errors import (
+    LoginLimited,
     LoginWanted,
     PageInsteadOfToken,
     UpstreamBlocked,
     UpstreamDenied,
     UpstreamDown,
     UpstreamForbidden,
+    UpstreamLimited,
     UpstreamUnavailable,
 )
 from app.upstream.auth.challenge import Challenge, challenges
@@ -288,6 +290,9 @@ class Tokens:
             if challenge.scheme == "bearer":
                 try:
                     authorization, seconds = await self._token(scope, challenge, credential, budget)
+                except UpstreamLimited as error:
+                    seconds, was_sent = error.retry_after_seconds, error.was_sent
+                    raise LoginLimited(str(error), retry_after_seconds=seconds, was_sent=was_sent) from error
                 except UpstreamBlocked as error:
                     denial = denial or error  # It must not hide the denial of an earlier credential.
                 except UpstreamDenied as error:

@@ -86,6 +86,17 @@ EXAMPLES = {
     "pods-start-during-a-rate-limit": _history(
         _start("a", None, f"{OPEN}:1"), _start("a", "alice", f"{RED}:all"), has_tokens=True, tried_in=("429",)
     ),
+    "layer-is-missing-while-logins-are-limited": _history(
+        _start("b", "alice", f"{RED}:2", "start_pod_past"),
+        _start("a", "alice", f"{RED}:1"),
+        _start("b", "alice", f"{RED}:1"),
+        Step("outage", ("429",), 2),
+        _start("a", "alice", f"{RED}:2"),
+        nodes="ab",
+        with_credential="ab",
+        has_tokens=True,
+        discards_layers=True,
+    ),
     "private-image-is-kept-without-a-node-credential": _history(
         _start("a", "alice", f"{RED}:all"),
         Step("list", (ALL, f"{RED}:all", None, 2)),
