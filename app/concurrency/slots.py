@@ -8,8 +8,10 @@ detect which party is slow.
 
 import asyncio
 from collections import Counter
-from collections.abc import AsyncIterator, Hashable
+from collections.abc import AsyncIterator, Callable, Hashable
 from contextlib import asynccontextmanager
+
+from app.concurrency.timeouts import sleep_until_set
 
 _Party = tuple[Hashable, ...]
 
@@ -24,8 +26,10 @@ class FairSlots:
         self._waiting: dict[_Party, list[asyncio.Event]] = {}
 
     @asynccontextmanager
-    async def slot(self, *party: Hashable) -> AsyncIterator[None]:
-        """Wait for a slot, and hold it within the block.
+    async def slot(
+        self, *party: Hashable, seconds: float | None = None, too_late: Callable[[], Exception] = TimeoutError
+    ) -> AsyncIterator[None]:
+        """Wait for a slot, and hold it within the block. Raises `too_late()` if none is free within `seconds`.
 
         `party` identifies who uses the slot. A party gets another slot only while it holds fewer slots than are free.
 
@@ -39,7 +43,8 @@ class FairSlots:
         self._waiting.setdefault(party, []).append(called)
         self._call(party)
         try:
-            await called.wait()
+            if not (called.is_set() or await sleep_until_set(called, seconds)):
+                raise too_late()
             yield
         finally:
             if called.is_set():

@@ -84,7 +84,7 @@ class Uncached:
             size = stat.size
         async with contextlib.AsyncExitStack() as stack:
             stack.push_async_callback(body.close)
-            await self._take_slot(stack, content.location)
+            await stack.enter_async_context(self._slot(content.location))
             stream = await stack.enter_async_context(contextlib.aclosing(self._counted(body, size)))
             passing = UncachedResponse(
                 stream,
@@ -113,14 +113,10 @@ class Uncached:
                 raise SourceLied(f"upstream sends more than the expected {length} bytes")
             yield data
 
-    async def _take_slot(self, stack: contextlib.AsyncExitStack, location: Location) -> None:
-        try:
-            async with asyncio.timeout(UNCACHED_WAIT_SECONDS):
-                await stack.enter_async_context(self._slots[location.requester].slot(location.host))
-        except TimeoutError as error:
-            raise Unobtainable(
-                f"too many clients are reading files that cannot be cached, so none is passed on from {location.host}"
-            ) from error
+    def _slot(self, location: Location) -> contextlib.AbstractAsyncContextManager[None]:
+        text = f"too many clients are reading files that cannot be cached, so none is passed on from {location.host}"
+        slots = self._slots[location.requester]
+        return slots.slot(location.host, seconds=UNCACHED_WAIT_SECONDS, too_late=partial(Unobtainable, text))
 
     async def _borrow(self, stack: contextlib.AsyncExitStack, count: int) -> bool:
         """Take `count` bytes of the cache's quota until `stack` is closed. Return False if the cache lacks the room."""

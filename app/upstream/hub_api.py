@@ -10,8 +10,9 @@ import gzip
 import io
 import zlib
 from collections.abc import AsyncIterator, Mapping
-from contextlib import AsyncExitStack, asynccontextmanager
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
 from dataclasses import replace
+from functools import partial
 from urllib.parse import urlsplit
 
 from app.concurrency.slots import FairSlots
@@ -166,15 +167,7 @@ def decoded(body: bytes, headers: Mapping[str, str], size_max: int) -> bytes | N
     return body if len(body) <= size_max else None
 
 
-@asynccontextmanager
-async def _slot(slots: FairSlots, url: str) -> AsyncIterator[None]:
+def _slot(slots: FairSlots, url: str) -> AbstractAsyncContextManager[None]:
     """Hold a slot for the host of `url` within the block. Raises UpstreamUnavailable if none is free in time."""
-    async with AsyncExitStack() as stack:
-        try:
-            async with asyncio.timeout(_SLOT_SECONDS):
-                await stack.enter_async_context(slots.slot(urlsplit(url).netloc))
-        except TimeoutError:
-            raise UpstreamUnavailable(
-                "this node has too many requests to hubs in progress", retry_after_seconds=1
-            ) from None
-        yield
+    busy = partial(UpstreamUnavailable, "this node has too many requests to hubs in progress", retry_after_seconds=1)
+    return slots.slot(urlsplit(url).netloc, seconds=_SLOT_SECONDS, too_late=busy)

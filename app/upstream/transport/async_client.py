@@ -11,6 +11,7 @@ import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterator, Mapping
 from contextlib import AsyncExitStack, aclosing, asynccontextmanager, contextmanager, suppress
 from dataclasses import dataclass, field
+from functools import partial
 
 import httpcore
 import httpx
@@ -91,13 +92,10 @@ class GuardedTransport(httpx.AsyncBaseTransport):
         async with AsyncExitStack() as stack:
             # A probe for an outage must not wait behind the requests that hang, or the server would seem to be down.
             is_probe = request.extensions[ON_CONNECTED] is not None
-            slot = self._slots[request.extensions[REQUESTER]].slot((route.origin, route.referrer, is_probe))
-            try:
-                # Give up early, or the caller's own timeout would blame the wait on a silent server.
-                async with asyncio.timeout(self._seconds / 2):
-                    await stack.enter_async_context(slot)
-            except TimeoutError:
-                raise UpstreamUnavailable(f"all connections of this node to {route.origin} are in use") from None
+            slots, party = self._slots[request.extensions[REQUESTER]], (route.origin, route.referrer, is_probe)
+            busy = partial(UpstreamUnavailable, f"all connections of this node to {route.origin} are in use")
+            # Give up early, or the caller's own timeout would blame the wait on a silent server.
+            await stack.enter_async_context(slots.slot(party, seconds=self._seconds / 2, too_late=busy))
             if (idle := self._pool.take(route)) is not None:
                 # Upstream may close an idle connection at any time, and then probably has closed all of them.
                 with suppress(OSError):
