@@ -11,8 +11,9 @@ Threads are started when they are needed, and most of them wait. `upstream` has 
 
 import asyncio
 import ctypes
+import threading
 from collections.abc import Callable
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import Future, ThreadPoolExecutor
 from typing import Self, Unpack
 
 DISK_THREADS = 16
@@ -47,6 +48,21 @@ class Threads:
     ) -> Result:
         """Run a function that reads, hashes or deletes in a thread of the disk pool, and return its result."""
         return await asyncio.get_running_loop().run_in_executor(self._disk, function, *args)
+
+
+async def in_daemon_thread[Result](call: Callable[[], Result]) -> Result:
+    """Call a function in a new thread. Unlike a pool's thread, it cannot delay the node's exit if the call hangs."""
+    result: Future[Result] = Future()
+    result.set_running_or_notify_cancel()
+
+    def run() -> None:
+        try:
+            result.set_result(call())
+        except Exception as error:  # noqa: BLE001 - the caller gets it
+            result.set_exception(error)
+
+    threading.Thread(target=run, daemon=True).start()
+    return await asyncio.wrap_future(result)
 
 
 def share_heap() -> None:

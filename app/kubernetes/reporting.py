@@ -4,10 +4,8 @@ import asyncio
 import logging
 import random
 import socket
-import threading
 import time
 from collections.abc import AsyncIterator, Callable, Mapping
-from concurrent.futures import Future
 from contextlib import asynccontextmanager, suppress
 from datetime import UTC, datetime
 from functools import partial
@@ -17,6 +15,7 @@ from pydantic import TypeAdapter, ValidationError
 
 from app.concurrency.backoff import backoff_seconds
 from app.concurrency.tasks import Tasks
+from app.concurrency.threads import in_daemon_thread
 from app.concurrency.timeouts import sleep_until_set
 from app.content.source import SourceKind
 from app.keep.keep_list.watch import ReadLabels
@@ -89,7 +88,7 @@ class Reports:
     @property
     def read_labels(self) -> ReadLabels | None:
         """A function that asks the API server for the labels of the pod's node; None outside a cluster."""
-        return None if self._server is None else partial(_in_daemon_thread, self._server.labels_of_node)
+        return None if self._server is None else partial(in_daemon_thread, self._server.labels_of_node)
 
     @asynccontextmanager
     async def watching(self, node: NodeServices) -> AsyncIterator[None]:
@@ -148,7 +147,7 @@ class Reports:
         """
         failure = ""
         try:
-            await _in_daemon_thread(partial(write, event))
+            await in_daemon_thread(partial(write, event))
         except (Unavailable, PermissionError) as error:
             failure = f"{error}; retrying" + (" every few minutes" if isinstance(error, PermissionError) else "")
             self._queue.failed(error, now=time.monotonic())
@@ -252,7 +251,7 @@ async def _zone(server: ApiServer) -> str | None:
         async with asyncio.timeout(ZONE_SECONDS):
             while True:
                 try:
-                    zone = await _in_daemon_thread(server.zone_of_node)
+                    zone = await in_daemon_thread(server.zone_of_node)
                     return None if zone is None else TypeAdapter[str](ZoneName).validate_python(zone)
                 except Unavailable as error:
                     why = f"the Kubernetes API server cannot be reached, and --zone is not set: {error}"
@@ -295,7 +294,7 @@ async def _remove_taint(server: ApiServer, key: str, report: _OnTaint = lambda _
     is_logged = False
     while True:
         try:
-            was_there = await _in_daemon_thread(partial(server.remove_taint, server.node, key))
+            was_there = await in_daemon_thread(partial(server.remove_taint, server.node, key))
         except (Unavailable, PermissionError) as error:
             pause = backoff_seconds(failures, first=TAINT_CHECK_SECONDS, longest=TAINT_PAUSE_SECONDS_MAX)
             # A new node changes often, so the first attempts may conflict with those of other programs.
@@ -310,21 +309,6 @@ async def _remove_taint(server: ApiServer, key: str, report: _OnTaint = lambda _
             if was_there:
                 log.info("removed the taint %s from this Kubernetes node", key)
             return
-
-
-async def _in_daemon_thread[Result](call: Callable[[], Result]) -> Result:
-    """Call a function in a daemon thread, so that a silent API server cannot delay the node's exit."""
-    result: Future[Result] = Future()
-    result.set_running_or_notify_cancel()
-
-    def run() -> None:
-        try:
-            result.set_result(call())
-        except Exception as error:  # noqa: BLE001 - the caller gets it
-            result.set_exception(error)
-
-    threading.Thread(target=run, name="kubernetes", daemon=True).start()
-    return await asyncio.wrap_future(result)
 
 
 def _causes(error: BaseException) -> list[str]:

@@ -10,13 +10,12 @@ without a response from DNS, the next lookup of that name has a short deadline. 
 
 import asyncio
 import socket
-import threading
 from collections.abc import Sequence
-from concurrent.futures import Future
 from dataclasses import dataclass
 from ipaddress import ip_address
 
 from app.concurrency.tasks import Tasks
+from app.concurrency.threads import in_daemon_thread
 from app.errors import UpstreamUnavailable, UpstreamUnresolved
 from app.upstream.hosts import Hosts
 from app.upstream.policy.url import Address, Resolve
@@ -120,21 +119,10 @@ async def resolve(host: str, port: int) -> Sequence[Address]:
     Raises OSError if the lookup fails.
 
     Each call starts its own thread. uvloop's resolver is not used because it runs only two lookups at once, and even
-    its connections to IP addresses wait for those lookups. A thread pool is not used because its threads would delay
-    the exit of the process.
+    its connections to IP addresses wait for those lookups.
     """
-    result: Future[Sequence[Address]] = Future()
-    result.set_running_or_notify_cancel()
-
-    def look_up() -> None:
-        try:
-            found = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)
-        except OSError as error:
-            result.set_exception(error)
-        except UnicodeError:
-            result.set_exception(socket.gaierror(socket.EAI_NONAME, "not a valid host name"))
-        else:
-            result.set_result(list(dict.fromkeys(ip_address(sockaddr[0]) for *_, sockaddr in found)))
-
-    threading.Thread(target=look_up, name="dns", daemon=True).start()
-    return await asyncio.wrap_future(result)
+    try:
+        found = await in_daemon_thread(lambda: socket.getaddrinfo(host, port, type=socket.SOCK_STREAM))
+    except UnicodeError:
+        raise socket.gaierror(socket.EAI_NONAME, "not a valid host name") from None
+    return list(dict.fromkeys(ip_address(sockaddr[0]) for *_, sockaddr in found))

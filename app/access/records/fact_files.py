@@ -21,6 +21,7 @@ from typing import Final
 
 from pydantic import TypeAdapter
 
+from app import paths
 from app.access.rules.facts import Fact
 from app.cache.capacity import blocks_of
 from app.cache.chunk_cache import ChunkCache
@@ -112,7 +113,7 @@ class FactFiles:
         """Wait until all that was appended would survive a power loss."""
         for path in (self._folder, self._own):
             with suppress(OSError):
-                await asyncio.to_thread(_sync, path)
+                await asyncio.to_thread(paths.sync, path)
 
     async def replace(self, facts: Sequence[Scoped]) -> None:
         """Replace all files with one that has `facts`. Nothing changes if the disk refuses that."""
@@ -133,14 +134,6 @@ class FactFiles:
         before = self._sizes.get(path)
         self._sizes[path] = (before or 0) + more_bytes
         self._cache.usage.document_blocks += blocks_of(self._sizes[path]) - (0 if before is None else blocks_of(before))
-
-
-def _sync(path: Path) -> None:
-    descriptor = os.open(path, os.O_RDONLY)
-    try:
-        os.fsync(descriptor)
-    finally:
-        os.close(descriptor)
 
 
 def _write(path: Path, facts: Iterable[Scoped], outdated: Iterable[Path]) -> int:

@@ -57,7 +57,7 @@ from app.containerd.mirrors.lookup import (
     unlink_joined_paths,
 )
 from app.errors import PeerdError
-from app.paths import exists, is_dir, is_file
+from app.paths import exists, is_dir, is_file, sync
 
 _FILE_MODE = 0o644
 _PRIVATE_MODE = 0o600
@@ -302,9 +302,9 @@ class HostsDir:
         text = hosts_toml.install(hidden.text, replace(mirror, ca=hidden.ca, client=hidden.client))
         _write(new / Before.NO_FOLDER, hidden.text, mode=_mode_for(hidden))
         _write(new / FILE, text, mode=_mode_for(hidden))
-        _sync(new)
+        sync(new)
         new.rename(self.path / registry.new_folder)
-        _sync(self.path)
+        sync(self.path)
         return Outcome.INSTALLED
 
     def _hidden_settings(self, registry: RegistryName) -> HostSettings:
@@ -350,12 +350,12 @@ class HostsDir:
             if is_marked:
                 _write(file, hosts_toml.remove(text), like=file)
             before.unlink()
-            _sync(folder)
+            sync(folder)
             return Outcome.BLOCK_REMOVED if is_marked else Outcome.LEFT
         if record is Before.NO_FOLDER and {entry.name for entry in folder.iterdir()} <= {FILE, record}:
             # Remove the folder itself, not an administrator's link to it. A folder with additional files stays.
             folder.resolve().rename(self.path / OLD_FOLDER)
-            _sync(self.path)
+            sync(self.path)
             self._remove_leftovers(None)
             return Outcome.RESTORED
         if record is Before.FILE:
@@ -363,7 +363,7 @@ class HostsDir:
         else:
             file.unlink(missing_ok=True)
             before.unlink()
-        _sync(folder)
+        sync(folder)
         return Outcome.RESTORED
 
     def _remove_leftovers(self, folder: Path | None) -> None:
@@ -378,9 +378,12 @@ class HostsDir:
     @contextlib.contextmanager
     def _locked(self) -> Iterator[None]:
         """Lock the folder against other peerd processes. This needs no lock file, so none is left behind."""
-        with _opened(self.path) as descriptor:
+        descriptor = os.open(self.path, os.O_RDONLY | os.O_DIRECTORY)
+        try:
             fcntl.flock(descriptor, fcntl.LOCK_EX)
             yield
+        finally:
+            os.close(descriptor)
 
     @contextlib.contextmanager
     def _reporting(self, what: str) -> Iterator[None]:
@@ -506,7 +509,7 @@ def _record_original(folder: Path, current: str | None) -> None:
             if error.errno not in (errno.EPERM, errno.EOPNOTSUPP, errno.EMLINK, errno.EXDEV, errno.ENOSYS):
                 raise
             _write(record, current, like=file)
-        _sync(folder)
+        sync(folder)
 
 
 def _has_block(file: Path) -> bool:
@@ -548,19 +551,4 @@ def _write(file: Path, text: str, *, like: Path | None = None, mode: int = _FILE
         opened.flush()
         os.fsync(opened.fileno())
     temporary.rename(file)
-    _sync(file.parent)
-
-
-def _sync(folder: Path) -> None:
-    """Write renames in a folder to disk, so that they survive a power failure."""
-    with _opened(folder) as descriptor:
-        os.fsync(descriptor)
-
-
-@contextlib.contextmanager
-def _opened(folder: Path) -> Iterator[int]:
-    descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
-    try:
-        yield descriptor
-    finally:
-        os.close(descriptor)
+    sync(file.parent)
