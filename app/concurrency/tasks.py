@@ -6,7 +6,7 @@ the node continues to serve. If it breaks a loop that the node needs all the tim
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine, Iterable
 from typing import Any, Self
 
 log = logging.getLogger(__name__)
@@ -49,6 +49,21 @@ class Tasks:
             for task in self._tasks:
                 task.cancel()
             await asyncio.wait(self._tasks)
+
+
+async def for_each[Item, Result](
+    items: Iterable[Item], call: Callable[[Item], Awaitable[Result]], *, at_once: int | None
+) -> list[Result]:
+    """Run `call` concurrently for all items, and return the results.
+
+    With a limit `at_once`, the next item is taken only when its call can start, and the results are in any order.
+    """
+
+    async def in_turn(some: Iterable[Item]) -> list[Result]:
+        return [await call(item) for item in some]
+
+    queues: list[Iterable[Item]] = [[item] for item in items] if at_once is None else [iter(items)] * at_once
+    return [result for some in await asyncio.gather(*map(in_turn, queues)) for result in some]
 
 
 async def _restarting(loop: Callable[[], Awaitable[None]], name: str) -> None:

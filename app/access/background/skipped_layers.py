@@ -25,7 +25,7 @@ from app.access.records.peers import Question
 from app.access.repositories import scope_of
 from app.access.rules.decision import is_refusal
 from app.access.rules.facts import PUBLIC
-from app.concurrency.tasks import Tasks
+from app.concurrency.tasks import Tasks, for_each
 from app.containerd.store.inventory import SharedImage
 from app.content.digest import Digest
 from app.content.location import BlobInRegistry, ManifestInRegistry
@@ -134,34 +134,27 @@ class SkippedParts:
         new = list(islice(self._sift(unasked), BATCH_MAX))
         if new and len(self._asking) < PARTS_MAX and not self._authorizer.spares_registry(served):
             self._asking.update(new)
-            task = self._tasks.create_task(self._confirm_all(served, new), name=f"parts of {served}")
+            task = self._tasks.create_task(self._confirm_all(served, list(new)), name=f"parts of {served}")
             task.add_done_callback(lambda _task: self._asking.difference_update(new))
 
     async def _confirm_all(self, served: Part, parts: list[Part]) -> None:
-        async def in_turn() -> None:
-            while parts:
-                part = parts.pop(0)
-                try:
-                    async with asyncio.timeout(BACKGROUND_SECONDS):
-                        request, lookup = self._requests.part(replace(part, authorization=served.authorization))
-                        await self._authorizer.confirm(request, lookup)
-                        await self._share_if_public(part)
-                except (PeerdError, TimeoutError) as error:
-                    has_expired = isinstance(error, UpstreamDenied) and error.status == 401
-                    if isinstance(error, PeerdError) and is_refusal(error) and not has_expired:
-                        log.info("%s is listed in a manifest, but the registry does not confirm it: %s", part, error)
-                        self._refused[part] = None
-                    else:
-                        log.warning(
-                            "%s stays unconfirmed until the next pull, and so do %d more parts of the repository: %s",
-                            part,
-                            len(parts),
-                            str(error) or "the registry does not answer",
-                        )
-                        parts.clear()
+        async def confirm(part: Part) -> None:
+            try:
+                async with asyncio.timeout(BACKGROUND_SECONDS):
+                    request, lookup = self._requests.part(replace(part, authorization=served.authorization))
+                    await self._authorizer.confirm(request, lookup)
+                    await self._share_if_public(part)
+            except (PeerdError, TimeoutError) as error:
+                has_expired = isinstance(error, UpstreamDenied) and error.status == 401
+                if isinstance(error, PeerdError) and is_refusal(error) and not has_expired:
+                    log.info("%s is listed in a manifest, but the registry does not confirm it: %s", part, error)
+                    self._refused[part] = None
+                else:
+                    cause = str(error) or "the registry does not answer"
+                    log.warning("%s stays unconfirmed until the next pull, and so may other parts: %s", part, cause)
+                    parts.clear()
 
-        parts = list(parts)
-        await asyncio.gather(*(in_turn() for _ in range(REQUESTS_AT_ONCE)))
+        await for_each(parts, confirm, at_once=REQUESTS_AT_ONCE)
 
     async def _share_if_public(self, part: Part) -> None:
         """If this node has a part from another registry, where it is still public, let that copy count for this one.

@@ -20,7 +20,7 @@ from app.access.request import Kept
 from app.access.rules.decision import Identity
 from app.access.rules.facts import PUBLIC, Contains, Fact, is_about_login
 from app.concurrency.single_flight import SingleFlight
-from app.concurrency.tasks import Tasks
+from app.concurrency.tasks import Tasks, for_each
 from app.concurrency.timeouts import sleep_until_set
 from app.content.names import Name
 
@@ -80,7 +80,7 @@ class Replication:
         self._news: set[Name] = set()
         self._exchanged: dict[Name, _Exchanged] = {}
         self._woken = asyncio.Event()
-        self._telling: SingleFlight[tuple[Name, str], None] = SingleFlight()
+        self._telling: SingleFlight[tuple[Name, str], object] = SingleFlight()
         self._checking: SingleFlight[Name, bool | None] = SingleFlight()
 
     def is_keeper(self, scope: Name) -> bool:
@@ -136,14 +136,8 @@ class Replication:
             await asyncio.wait([telling], timeout=DENIAL_SECONDS if is_new else 0)
 
     async def _tell(self, scope: Name, principal: str, names: Collection[str]) -> None:
-        async def in_turn() -> None:
-            for name in left:
-                await self._exchange(name, scope)
-
-        async def tell_all() -> None:
-            await asyncio.gather(*(in_turn() for _ in range(2 * EXCHANGES_AT_ONCE)))
-
-        left = iter(sorted(names, key=lambda name: name not in self.keepers(scope)))
+        keepers_first = sorted(names, key=lambda name: name not in self.keepers(scope))
+        tell_all = partial(for_each, keepers_first, partial(self._exchange, scope=scope), at_once=2 * EXCHANGES_AT_ONCE)
         await self._telling.ask((scope, principal), tell_all)
 
     async def repeat_denials(self) -> None:

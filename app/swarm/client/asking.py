@@ -10,6 +10,7 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Iterable
 
+from app.concurrency.tasks import for_each
 from app.errors import SourceError
 from peerd_gossip import Member
 
@@ -37,13 +38,8 @@ async def each[Peer: Member | str, T](
     `at_once` limits the number of concurrent requests. With that limit, `peers` is consumed lazily: the next peer is
     taken only when its request can start.
     """
-
-    async def in_turn(some: Iterable[Peer]) -> list[T | None]:
-        return [await one(peer, ask) for peer in some]
-
-    queues: list[Iterable[Peer]] = [[peer] for peer in peers] if at_once is None else [iter(peers)] * at_once
-    responses = await asyncio.gather(*map(in_turn, queues))
-    return [response for some in responses for response in some if response is not None]
+    responses = await for_each(peers, lambda peer: one(peer, ask), at_once=at_once)
+    return [response for response in responses if response is not None]
 
 
 async def first[Peer: Member | str, T](
