@@ -85,7 +85,7 @@ class AccessControl:
         tasks.keep_running(self.store.sync, name="syncing facts")
         tasks.keep_running(replication.repeat_denials, name="repeating denials")
         redirects = Redirects(core.blob_finder.keys, local.vouches, tasks)
-        upstream.follow_redirects(redirects.note)
+        upstream.on_redirect = redirects.note
         core.reader.verifier.follow_successes(redirects.blobs_changed)
         store.follow(lambda _change: redirects.blobs_changed())
         layout = core.cache.layout
@@ -124,7 +124,7 @@ class AccessControl:
         self.login = NodeLogin(self.own_access.requests)
         has_credential = settings.registry_auth is not None or bool(upstream.providers)
         if mode is Mode.AUTO and settings.pull_through and has_credential:
-            self.access.follow_manifests(self.login.note_pull)
+            self.access.on_manifest = self.login.note_pull
             tasks.keep_running(self.login.follow_pulls, name="logins after pulls")
         if settings.keep_file is not None:
             tasks.keep_running(replication.run, name="facts for keepers")

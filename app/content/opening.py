@@ -18,6 +18,10 @@ FIRST_BYTE = {"Range": "bytes=0-0"}
 """The headers for a request that is sent only to learn a file's size and version."""
 
 
+Write = Callable[[memoryview], None]
+"""Takes the next bytes of a body, as `Sink.write` does."""
+
+
 @dataclass(frozen=True, slots=True)
 class UnreadBody:
     """The unread body of a response. The code that takes it must call `close` or `discard`.
@@ -31,7 +35,7 @@ class UnreadBody:
 
     span: ByteRange | None
     stream: AsyncIterator[bytes]
-    copy_to: Callable[[Callable[[memoryview], None], int], Awaitable[None]]
+    copy_to: Callable[[Write, int], Awaitable[None]]
     close: Callable[[], Awaitable[None]]
     discard: Callable[[], Awaitable[None]]
 

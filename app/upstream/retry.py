@@ -39,6 +39,7 @@ from dataclasses import dataclass, field
 
 from app.concurrency.backoff import backoff_seconds
 from app.content.byte_range import ByteRange
+from app.content.opening import Write
 from app.content.retry_after import retry_after_seconds
 from app.content.source import Candidate, Sink, SourceKind
 from app.errors import (
@@ -81,8 +82,8 @@ _PROBE_SECONDS_MAX = 1.0
 _ATTEMPTS_MAX = 3
 _LATER_ATTEMPTS_MAX = 6
 
-Fetch = Callable[[ByteRange, Sink], Awaitable[None]]
-"""Writes a range of the content to a sink; raises the same errors as `Candidate.fetch`."""
+Fetch = Callable[[ByteRange, Write], Awaitable[None]]
+"""Passes a range of the content to a function; raises the same errors as `Candidate.fetch`."""
 
 
 @dataclass(slots=True)
@@ -313,8 +314,13 @@ class _UpstreamAttempt:
                 self.number = 0
             if self.number:
                 await self._policy.sleep(self._policy.pause_seconds(self.number))
+
+        def write(data: memoryview) -> None:
+            sink.write(data)
+            self.has_received = True
+
         try:
-            await self._fetch(span, _WatchedSink(sink, self))
+            await self._fetch(span, write)
         except UpstreamDenied:
             self.is_last = True
             raise
@@ -325,21 +331,6 @@ class _UpstreamAttempt:
             self.timed_out = _has_timed_out(error)
             self.is_last = isinstance(error, UpstreamUnavailable) or isinstance(error.__cause__, UpstreamUntrusted)
             raise
-
-
-@dataclass(frozen=True, slots=True)
-class _WatchedSink:
-    """A sink that tells its attempt when bytes have arrived."""
-
-    sink: Sink
-    attempt: _UpstreamAttempt
-
-    def write(self, data: bytes | memoryview) -> None:
-        self.sink.write(data)
-        self.attempt.has_received = True
-
-    def expect_checksum(self, checksum: bytes) -> None:
-        self.sink.expect_checksum(checksum)
 
 
 def _has_timed_out(error: BaseException) -> bool:

@@ -23,9 +23,9 @@ from app.concurrency.tasks import Tasks
 from app.concurrency.timeouts import stepped_timeout
 from app.content.byte_range import ByteRange
 from app.content.location import BlobInRegistry, FileAtUrl, Location, ManifestInRegistry, Requested
-from app.content.opening import FIRST_BYTE, UnreadBody
+from app.content.opening import FIRST_BYTE, UnreadBody, Write
 from app.content.requester import Requester
-from app.content.source import Candidate, Content, ManifestStat, Sink, Stat
+from app.content.source import Candidate, Content, ManifestStat, Stat
 from app.content.url_digest import is_blob_url
 from app.errors import (
     ContentChanged,
@@ -73,7 +73,9 @@ ETag may also mean other bytes, so only the expected ETag is accepted. For other
 _FILES_MAX = 1000
 
 OnRedirect = Callable[[BlobInRegistry, str, Stat], Awaitable[None]]
-"""Called with a blob, the URL to which a trusted registry redirected for it, and that URL's `Stat`."""
+"""Called with a blob, the URL to which a trusted registry redirected for it, and that URL's `Stat`.
+
+The store at that URL has sent the blob, in response to a request without `Authorization`."""
 
 
 @dataclass(eq=False, repr=False)
@@ -99,7 +101,7 @@ class UpstreamSource:
         self.hosts = self._retries.hosts
         self._locations = RedirectCache(self._retries.clock)
         self._version_has_returned: FIFOCache[Hashable, threading.Event] = FIFOCache(_FILES_MAX)
-        self._on_redirect: list[OnRedirect] = []
+        self.on_redirect: OnRedirect | None = None
 
     @classmethod
     @asynccontextmanager
@@ -156,13 +158,6 @@ class UpstreamSource:
             )
             registry = Registries(names, hosts, guard, tokens, providers, client, retries)
             yield cls(registry, tokens, guard, client, connections, retries, names, providers)
-
-    def follow_redirects(self, listener: OnRedirect) -> None:
-        """Call `listener` from now on when a trusted registry redirects a blob request to its blob store.
-
-        `listener` is called only if the store sends the blob, and the request to the store had no `Authorization`.
-        """
-        self._on_redirect.append(listener)
 
     def candidates(self, content: Content, chunk: int) -> Iterator[Candidate]:
         """Return the attempts to download a chunk from upstream (see `RetryPolicy.attempts`).
@@ -266,8 +261,8 @@ class UpstreamSource:
         except PeerdError as error:
             return Probed.DOWN if isinstance(error, UpstreamDown) else Probed.UP
 
-    async def fetch(self, content: Content, location: Location, span: ByteRange, sink: Sink) -> None:
-        """Make one attempt to download `span` of `content` to `sink`.
+    async def fetch(self, content: Content, location: Location, span: ByteRange, write: Write) -> None:
+        """Make one attempt to download `span` of `content`, and pass it to `write`.
 
         If a file without a digest arrives in an unexpected version (another ETag or date), the request is repeated a
         limited number of times, because another server behind the same URL may have the expected version. Raises the
@@ -277,14 +272,14 @@ class UpstreamSource:
         if opening is not None and not span.start and span.stop <= content.opened_bytes and (body := opening.take()):
             try:
                 await opening.aclose()  # This fetch has the leases, so other nodes need not wait any longer.
-                await body.copy_to(sink.write, span.stop)
+                await body.copy_to(write, span.stop)
             finally:
                 await body.close()
             return
         if span.start > 0 and (not content.stat.ranged or self._locations.ignores_ranges(location)):
             raise RangesUnsupported(f"upstream of {location} can only be read from the beginning")
         if content.digest is not None or not isinstance(location, FileAtUrl):
-            await self._fetch(content, location, span, sink, None)
+            await self._fetch(content, location, span, write, None)
             return
         expected = received = content.stat
         key = location.canonical_url, expected.validator
@@ -300,7 +295,7 @@ class UpstreamSource:
         for repeats in itertools.count():
             has_returned = self._version_has_returned.get(key)
             try:
-                await self._fetch(content, location, span, sink, accepts)
+                await self._fetch(content, location, span, write, accepts)
             except ContentChanged:  # Or another server behind the same URL has responded. None of its bytes were used.
                 is_alike = (
                     received is not expected
@@ -314,7 +309,7 @@ class UpstreamSource:
                 return
 
     async def _fetch(
-        self, content: Content, location: Location, span: ByteRange, sink: Sink, accepts: Accepts | None
+        self, content: Content, location: Location, span: ByteRange, write: Write, accepts: Accepts | None
     ) -> None:
         whole = span.covers(content.size) or not content.stat.ranged
         check: Callable[..., None] = check_whole if whole else partial(check_span, span=span)
@@ -324,7 +319,7 @@ class UpstreamSource:
             # compares versions anyway.
             {} if whole else {"Range": f"bytes={span.start}-{span.stop - 1}"},
             partial(check, stat=content.stat, accepts=accepts),
-            partial(copy_body, write=sink.write, size=len(span), from_whole=whole and not span.covers(content.size)),
+            partial(copy_body, write=write, size=len(span), from_whole=whole and not span.covers(content.size)),
         )
 
     async def _transfer(
@@ -397,9 +392,9 @@ class UpstreamSource:
     async def _ask_registry(
         self, blob: BlobInRegistry, urls: list[UpstreamUrl], send: Send, budget: RetryBudget
     ) -> tuple[Hop, UpstreamResponse]:
-        """Request a blob, and tell the listeners of `follow_redirects` where the registry has redirected the request.
+        """Request a blob, and tell `on_redirect` where the registry has redirected the request.
 
-        The listeners record which blob the redirect's target URL serves. overlaybd (a snapshotter for lazy image
+        That function records which blob the redirect's target URL serves. overlaybd (a snapshotter for lazy image
         loading) later asks peerd for that URL, without naming the digest.
         """
         target: UpstreamUrl | None = None
@@ -415,10 +410,9 @@ class UpstreamSource:
         last, response = await self.registries.ask(blob, watched, budget)
         # With a credential, the store may have sent other bytes than it sends for the URL alone.
         is_at_store = response.status in (200, 206) and last.authorization is None
-        if target is not None and is_at_store and self.registries.is_trusted(blob.registry):
+        if self.on_redirect and target is not None and is_at_store and self.registries.is_trusted(blob.registry):
             with suppress(SourceLied):  # The caller checks the response.
-                for listener in self._on_redirect:
-                    await listener(blob, str(target), stat_of(response))
+                await self.on_redirect(blob, str(target), stat_of(response))
         return last, response
 
     async def _urls(self, location: Requested) -> list[UpstreamUrl]:

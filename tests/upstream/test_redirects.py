@@ -63,7 +63,7 @@ async def test_listener_gets_the_size_of_the_whole_blob_from_a_redirected_range(
     store = await serve(serving(BLOB, ETag='"e"'))
     registry = await serve(Registry(redirect=f"{store.url}/signed"))
     source = await open_source(UpstreamConfig({"example.local": registry.url}, allow=("127.0.0.1:*",)))
-    source.follow_redirects(listener := AsyncMock())
+    source.on_redirect = listener = AsyncMock()
     assert await fetch(source, content(blob("example.local"), len(BLOB)), 5, 9) == BLOB[5:9]
     _, url, stat = listener.call_args.args
     assert (url, stat.size, stat.ranged) == (f"{store.url}/signed", len(BLOB), True)

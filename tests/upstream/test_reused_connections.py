@@ -148,7 +148,7 @@ async def test_closed_connection_leaves_no_reference_to_the_sink(source, file_at
     held = weakref.ref(sink)
     gc.disable()
     try:
-        await source.fetch(what, what.location, ByteRange(9, 20), sink)
+        await source.fetch(what, what.location, ByteRange(9, 20), sink.write)
         del sink
         await until(lambda: held() is None)
     finally:

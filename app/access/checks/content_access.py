@@ -53,7 +53,7 @@ class ContentAccess:
     Callers must create their locations with this object's `requester`.
 
     The names of authorized manifests and files are passed to `labels`, for `peerd ls`. `labels` stores only the names
-    that every client may see.
+    that every client may see. `on_manifest` is called with the location, by digest, of each such manifest.
     """
 
     def __init__(
@@ -80,17 +80,13 @@ class ContentAccess:
         self.last_seen = manifests.last_seen
         self.digest_names = blob_finder.keys.digest_names
         self._policy = authorizer.policy
-        self._tags = Tags(self.requests, authorizer.outages)
+        self._tags = Tags(self.requests)
         self._labels = labels
         self._blob_finder = blob_finder
         self._manifests = manifests
         self._upstream = upstream
         self._uncacheable_by_agent: LRUCache[Name, None] = LRUCache(UNCACHEABLE_MAX)
-        self._on_manifest: list[Callable[[ManifestInRegistry], None]] = []
-
-    def follow_manifests(self, listener: Callable[[ManifestInRegistry], None]) -> None:
-        """Register `listener` to be called with the location (by digest) of each manifest that a client may read."""
-        self._on_manifest.append(listener)
+        self.on_manifest: Callable[[ManifestInRegistry], None] = lambda _manifest: None
 
     async def find(self, location: Location) -> Found:
         """Check that the client may read a blob or file, and find that content.
@@ -285,7 +281,7 @@ class ContentAccess:
         pinned = by_digest(location, tag.resolution.digest)
         if tag.failure is None:
             found = await self._manifests.find(pinned)
-            self._note_manifest(pinned)
+            self.on_manifest(pinned)
         else:
             try:
                 # Drop the tag, so that the lookup does not request a tag that has just failed.
@@ -301,12 +297,8 @@ class ContentAccess:
     async def _authorized_manifest(self, location: ManifestInRegistry) -> FoundManifest:
         request, manifest = self.requests.manifest(location)
         version = await self.authorizer.authorize(request, manifest)
-        self._note_manifest(location)
+        self.on_manifest(location)
         return await manifest.find(version)
-
-    def _note_manifest(self, location: ManifestInRegistry) -> None:
-        for listener in self._on_manifest:
-            listener(location)
 
     async def list_page(self, location: ListInRegistry) -> ListPage:
         """Return a page of referrers or tags. Lists are not cached, so upstream checks each request itself.

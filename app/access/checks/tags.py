@@ -16,7 +16,7 @@ from app.access.checks.authorizer import with_node_credential
 from app.access.checks.fallbacks import OWN_CHALLENGE, ask_for_login
 from app.access.checks.lookups import AtRegistry
 from app.access.checks.requests import Requests, in_repository
-from app.access.outages import MANIFEST_SECONDS, Fallback, NoUsableResponse, OutageDetector, Waiter
+from app.access.outages import MANIFEST_SECONDS, Fallback, NoUsableResponse, Waiter
 from app.access.repositories import scope_of
 from app.access.request import AccessRequest, ContentVersion, KeptTag, UpstreamLookup
 from app.access.rules.decision import ANONYMOUS, Denied, Identity, is_refusal, outcome_of
@@ -118,10 +118,9 @@ class TagLookup(AtRegistry[ManifestInRegistry, Resolution]):
 class Tags:
     """Resolves tags at upstream, or from what the cluster remembers if upstream gives no usable response."""
 
-    def __init__(self, requests: Requests, outages: OutageDetector) -> None:
+    def __init__(self, requests: Requests) -> None:
         self._requests = requests
-        self._outages = outages
-        self._context = requests.context
+        self._outages = requests.context.authorizer.outages
         self._authorizer = requests.context.authorizer
         self._manifests = requests.context.manifests
 

@@ -14,7 +14,7 @@ import contextlib
 from collections.abc import Awaitable, Callable, Mapping
 
 from app.content.byte_range import ByteRange, ContentRange
-from app.content.opening import FIRST_BYTE
+from app.content.opening import FIRST_BYTE, Write
 from app.content.source import Stat
 from app.content.validator import Validator
 from app.errors import ContentChanged, RangesUnsupported, SourceLied, SourceUnavailable
@@ -219,12 +219,12 @@ def refuse_partial(answer: UpstreamResponse, what: str) -> None:
         raise failure(answer, what)
 
 
-def copy_body(response: Response, write: Callable[[memoryview], None], size: int, *, from_whole: bool) -> None:
+def copy_body(response: Response, write: Write, size: int, *, from_whole: bool) -> None:
     """Pass a response's body to `write`. Blocks, so call it in a thread.
 
     Args:
         response: a response whose body has not been read yet.
-        write: receives the bytes, as `Sink.write` does.
+        write: receives the bytes.
         size: the expected number of bytes.
         from_whole: whether to read only the first `size` bytes of a longer body.
 

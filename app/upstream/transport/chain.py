@@ -1,14 +1,14 @@
 """Sends the chain of requests that leads to a file (challenges, redirects), and leaves the file's body unread."""
 
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from contextlib import AsyncExitStack
 from dataclasses import replace
 from functools import partial
 
 from app.content import file_headers, freshness
 from app.content.byte_range import ByteRange
-from app.content.opening import UnreadBody
+from app.content.opening import UnreadBody, Write
 from app.content.source import Stat
 from app.upstream.messages import Hop, UpstreamResponse
 from app.upstream.transport.async_client import ControlClient, StreamedUpstreamResponse
@@ -66,7 +66,7 @@ class Chain:
         response = self._last
         taken = self._open.pop_all()
 
-        async def copy_to(write: Callable[[memoryview], None], count: int) -> None:
+        async def copy_to(write: Write, count: int) -> None:
             copy = partial(copy_body, write=write, size=count, from_whole=count != (len(span) if span else size))
             await self._connections.finish(response.begun, copy)
 

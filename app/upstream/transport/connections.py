@@ -43,8 +43,7 @@ class ByteConnections:
         self._executor = executor
         self._pool = pool
         self._hosts = hosts
-        self._receiving: list[Origin] = []
-        self._receiving_lock = threading.Lock()  # Threads can switch while a list compares its items.
+        self._receiving: dict[int, Origin] = {}  # By thread.
 
     async def exchange(self, hop: Hop, headers: Mapping[str, str], receive: Receive) -> UpstreamResponse:
         """Send a `GET` to `hop`, and return the response without its body.
@@ -118,22 +117,16 @@ class ByteConnections:
 
     @contextmanager
     def _receiving_from(self, origin: Origin) -> Iterator[None]:
-        with self._receiving_lock:
-            self._receiving.append(origin)
+        self._receiving[threading.get_ident()] = origin
         try:
             yield
         finally:
-            with self._receiving_lock:
-                self._receiving.remove(origin)
-
-    def _is_receiving_from(self, origin: Origin) -> bool:
-        with self._receiving_lock:
-            return origin in self._receiving
+            del self._receiving[threading.get_ident()]
 
     def _unless_too_many(self, origin: Origin, answer: UpstreamResponse) -> UpstreamResponse:
         """Return `answer`, or raise TooManyConnections if it suggests that upstream limits concurrent transfers."""
         is_busy = answer.status in (429, 503) and not any(name in answer.headers for name in _LIMIT_HEADERS)
-        if is_busy and self._is_receiving_from(origin):
+        if is_busy and origin in self._receiving.copy().values():
             raise TooManyConnections(f"{origin} answers {answer.status} while it sends other responses")
         return answer
 
