@@ -132,7 +132,7 @@ class BlobFinder:
         on_file: Callable[[Content, Entry], None] = lambda _content, _entry: None,
     ) -> None:
         self.fingerprints = Fingerprints()
-        self.keys = FileKeys(reader.cache, resolver, sources.metadata_sources, self.fingerprints)
+        self.keys = FileKeys(reader.cache, resolver, self.fingerprints)
         self.key_of = self.keys.key_of
         self._serves_blobs_as_files = serves_blobs_as_files
         self._on_file = on_file
@@ -204,7 +204,7 @@ class BlobFinder:
         size = self.known_size(location, digest)
         stat = None if size is None else Stat(size, None)
         if stat is None and not self._reader.downloader.is_suspect(keys[-1]):
-            stat = await self._ask_others(keys)
+            stat = await self.resolver.stat_at_others(*keys)
             # Registries store manifests and blobs separately, even if their bytes are equal. So only upstream knows
             # whether it also has this manifest as a blob.
             if stat is not None and isinstance(location, BlobInRegistry) and is_document_type(stat.media_type):
@@ -338,13 +338,6 @@ class BlobFinder:
     async def _find_by_url(self, location: FileAtUrl) -> Found:
         version = await self.resolve(location)
         return await self.find_version(location, version, await self.key_of(location, version))
-
-    async def _ask_others(self, keys: Sequence[ContentKey]) -> Stat | None:
-        for metadata_source in self._sources.metadata_sources:
-            stat = await metadata_source.find(keys)
-            if stat is not None:
-                return stat
-        return None
 
     def _may_ask(self, location: Location) -> bool:
         return isinstance(location, FileAtUrl) or (self._pull_through and not location.peers_only)

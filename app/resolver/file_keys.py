@@ -15,8 +15,6 @@ Nodes store and advertise that digest like the resolution of a tag, and use it i
   the same digest as the old copy, the digest in the path is not that of the file, and the new copy is used.
 """
 
-from collections.abc import Sequence
-
 from cachetools import LRUCache
 
 from app.cache.chunk_cache import ChunkCache
@@ -25,7 +23,7 @@ from app.content.key import ContentKey
 from app.content.location import FileAtUrl
 from app.content.login_pages import Seen, is_page
 from app.content.names import Name, Resolution
-from app.content.source import MetadataSource, Stat
+from app.content.source import Stat
 from app.content.url_digest import digest_in_path
 from app.content.validator import Validator
 from app.migrations import former_keys
@@ -46,21 +44,11 @@ The digests must be remembered, because they show which cached files are damaged
 
 
 class FileKeys:
-    """Chooses the keys of files, and records their digests as far as they are known.
+    """Chooses the keys of files, and records their digests as far as they are known."""
 
-    `metadata_sources` are containerd and other nodes.
-    """
-
-    def __init__(
-        self,
-        cache: ChunkCache,
-        resolver: Resolver,
-        metadata_sources: Sequence[MetadataSource],
-        fingerprints: Fingerprints,
-    ) -> None:
+    def __init__(self, cache: ChunkCache, resolver: Resolver, fingerprints: Fingerprints) -> None:
         self._cache = cache
         self._resolver = resolver
-        self._metadata_sources = metadata_sources
         self._fingerprints = fingerprints
         self._unsaved: LRUCache[Name, Resolution] = LRUCache(UNSAVED_MAX)
 
@@ -228,7 +216,4 @@ class FileKeys:
 
     async def size_at_others(self, key: ContentKey) -> int | None:
         """Return the size of the content that containerd or another node has under `key`; None if none has it."""
-        for metadata_source in self._metadata_sources:
-            if (stat := await metadata_source.find([key])) is not None:
-                return stat.size
-        return None
+        return None if (stat := await self._resolver.stat_at_others(key)) is None else stat.size

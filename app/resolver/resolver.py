@@ -23,10 +23,11 @@ from app.cache.document_table import NameTable
 from app.concurrency.single_flight import SingleFlight
 from app.content.file_headers import varies_by
 from app.content.freshness import Reuse, fresh_seconds
+from app.content.key import ContentKey
 from app.content.location import FileAtUrl
 from app.content.login_pages import is_page_for
 from app.content.names import Name, Resolution
-from app.content.source import MetadataSource
+from app.content.source import MetadataSource, Stat
 from app.errors import ContentUnknown, LoginWanted, UpstreamDenied
 from app.resolver.resolution_cache import CachedResolution, ResolutionCache
 
@@ -262,6 +263,13 @@ class Resolver:
                     await self._save(name, found)
                 return found
         return await self.last_known(name, usable, is_here=is_here, thorough=True) if heard and not thorough else None
+
+    async def stat_at_others(self, *keys: ContentKey) -> Stat | None:
+        """Return the size and media type that containerd or another node has under one of `keys`, or None."""
+        for metadata_source in self._metadata_sources:
+            if (stat := await metadata_source.find(keys)) is not None:
+                return stat
+        return None
 
     def age_seconds(self, resolution: Resolution) -> float:
         """Return how long ago upstream gave a resolution. Never negative, even if a peer's clock is ahead."""

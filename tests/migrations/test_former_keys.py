@@ -35,7 +35,7 @@ async def node(tmp_path: Path) -> AsyncIterator[Node]:
     others = OtherNodes()
     async with running_core(tmp_path, []) as core:
         resolver = Resolver(NameTable(core.cache), [others], ttl_seconds=1)
-        yield FileKeys(core.cache, resolver, [others], Fingerprints()), resolver, others
+        yield FileKeys(core.cache, resolver, Fingerprints()), resolver, others
 
 
 @pytest.mark.parametrize("is_kept", [False, True])

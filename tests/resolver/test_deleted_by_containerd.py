@@ -72,7 +72,9 @@ async def test_deleted_blob_is_looked_up_anew(tmp_path: Path) -> None:
         location = BlobInRegistry("registry.test", "app", Digest.of(data), requester=Requester.NODE)
         sizes = {(location.registry, location.repository, location.digest): len(data)}
         sources = CoreSources(cast("Upstream", None), Sources([]), [], no_limits(core.tasks))
-        blob_finder = BlobFinder(core.reader, cast("Resolver", None), sources, sizes, pull_through=True)
+        blob_finder = BlobFinder(
+            core.reader, Resolver(NameTable(core.cache), [], ttl_seconds=0), sources, sizes, pull_through=True
+        )
         assert (await blob_finder.find(location)).entry is entry
         file.unlink()
         found = (await blob_finder.find(location)).entry

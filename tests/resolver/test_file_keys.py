@@ -37,7 +37,7 @@ def others() -> OtherNodes:
 async def keys(tmp_path: Path, others: OtherNodes) -> AsyncIterator[FileKeys]:
     async with running_core(tmp_path, []) as core:
         resolver = Resolver(NameTable(core.cache), [others], ttl_seconds=1)
-        yield FileKeys(core.cache, resolver, [others], Fingerprints())
+        yield FileKeys(core.cache, resolver, Fingerprints())
 
 
 @pytest.mark.parametrize(
@@ -150,7 +150,7 @@ async def test_damaged_copy_is_replaced_on_a_full_disk(keys: FileKeys, monkeypat
 async def test_kept_digests_outlast_their_table(tmp_path: Path) -> None:
     async with running_core(tmp_path, []) as core:
         resolver = Resolver(NameTable(core.cache, limit=1), [], ttl_seconds=1)
-        keys = FileKeys(core.cache, resolver, [], Fingerprints())
+        keys = FileKeys(core.cache, resolver, Fingerprints())
         damaged = await keys.key_of(FileAtUrl(PLACE, requester=Requester.NODE), VERSION)
         await keys.note_digest(damaged, Digest.of(b"wrong"), 5, HASH)
         resolver.set_kept(await keys.digest_names(FileAtUrl(PLACE, requester=Requester.NODE), VERSION))
