@@ -208,6 +208,11 @@ class UpstreamLimited(UpstreamUnavailable):
 class LoginLimited(UpstreamLimited):
     """A registry's token server has responded with 429, so that no request of a pull can be sent."""
 
+    @classmethod
+    def after(cls, limit: UpstreamLimited) -> Self:
+        """Return the error for a login that has ended with `limit`."""
+        return cls(str(limit), retry_after_seconds=limit.retry_after_seconds, was_sent=limit.was_sent)
+
 
 class UpstreamDown(UpstreamUnavailable):
     """Upstream has an outage, as far as this node can tell: no address, no connection, no response, or status 5xx."""

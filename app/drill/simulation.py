@@ -41,7 +41,7 @@ class Simulation:
             return image.digest
         access, _ = self.new_node()
         with suppress(PeerdError):
-            tag = await Tags(access.requests, access.outages).resolve(image.location, Staleness.ALWAYS)
+            tag = await Tags(access.requests).resolve(image.location, Staleness.ALWAYS)
             return tag.resolution.digest
         return None
 

@@ -7,6 +7,7 @@ from typing import cast
 
 import pytest
 
+from app.cache.document_table import NameTable
 from app.containerd.store.inventory import Inventory
 from app.content.digest import Digest
 from app.content.location import BlobInRegistry

@@ -291,8 +291,7 @@ class Tokens:
                 try:
                     authorization, seconds = await self._token(scope, challenge, credential, budget)
                 except UpstreamLimited as error:
-                    seconds, was_sent = error.retry_after_seconds, error.was_sent
-                    raise LoginLimited(str(error), retry_after_seconds=seconds, was_sent=was_sent) from error
+                    raise LoginLimited.after(error) from error
                 except UpstreamBlocked as error:
                     denial = denial or error  # It must not hide the denial of an earlier credential.
                 except UpstreamDenied as error:
