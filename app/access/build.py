@@ -95,7 +95,8 @@ class AccessControl:
         self._kept = kept
         self._metrics = metrics
         self._ttl_seconds = settings.verdict_seconds
-        self._new_access = partial(ContentAccess, upstream=upstream, labels=self.labels, repositories=repositories)
+        self._upstream = upstream
+        self._repositories = repositories
         self._new_outages = partial(
             OutageDetector,
             upstream.hosts,
@@ -164,9 +165,12 @@ class AccessControl:
     ) -> tuple[ContentAccess, F]:
         common = policy, facts, CheckCache(time.monotonic), self._kept, self._metrics, 0.0
         authorizer = Authorizer(*common, EndlessOutage(), fallbacks := new_fallbacks(*common))
-        return self._new_access(authorizer, core.blob_finder, core.manifests), fallbacks
+        return self._access_to(core, authorizer), fallbacks
 
     def _access_with(self, policy: AccessPolicy, check_cache: CheckCache, outages: OutageDetector) -> ContentAccess:
         common = policy, self.facts, check_cache, self._kept, self._metrics, self._ttl_seconds
-        authorizer = Authorizer(*common, outages, Fallbacks(*common))
-        return self._new_access(authorizer, self._core.blob_finder, self._core.manifests)
+        return self._access_to(self._core, Authorizer(*common, outages, Fallbacks(*common)))
+
+    def _access_to(self, core: Core, authorizer: Authorizer) -> ContentAccess:
+        common = self._upstream, self.labels, self._repositories
+        return ContentAccess(authorizer, core.blob_finder, core.manifests, *common)

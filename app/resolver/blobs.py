@@ -24,16 +24,7 @@ from app.content.manifest_document import is_document_type
 from app.content.names import Name, Resolution
 from app.content.opening import Opening
 from app.content.requester import Requester
-from app.content.source import (
-    Content,
-    MetadataSource,
-    NoTurns,
-    PeerTrace,
-    SourceSelector,
-    Stat,
-    Turns,
-    Upstream,
-)
+from app.content.source import Content, MetadataSource, NoTurns, PeerTrace, SourceSelector, Stat, Turns, Upstream
 from app.download.bandwidth_limit import BandwidthLimits
 from app.download.openings import Openings
 from app.download.reader import Reader
@@ -107,10 +98,11 @@ def at_no_node(digest: Digest, *, pull_through: bool) -> ContentUnknown:
     return ContentUnknown(f"no node has {digest}{cause}")
 
 
+@dataclass(eq=False, repr=False)
 class BlobFinder:
     """Finds and opens blobs and files. It does not check access: `app.access` does that first.
 
-    Args:
+    Attributes:
         known_sizes: the blob sizes from recent manifests, by registry, repository and digest.
         checks_signatures: whether upstream is asked again when a signed URL comes with a different signature. If False,
             upstream's response for one signature is reused for all signatures.
@@ -119,36 +111,25 @@ class BlobFinder:
         on_file: called by `find_version` for each file that is cached under its URL, and not served from a blob.
     """
 
-    def __init__(
-        self,
-        reader: Reader,
-        resolver: Resolver,
-        sources: Sources,
-        known_sizes: Mapping[tuple[str, str, Digest], int],
-        *,
-        pull_through: bool,
-        checks_signatures: bool = True,
-        serves_blobs_as_files: bool = True,
-        on_file: Callable[[Content, Entry], None] = lambda _content, _entry: None,
-    ) -> None:
-        self.fingerprints = Fingerprints()
-        self.keys = FileKeys(reader.cache, resolver, self.fingerprints)
-        self.key_of = self.keys.key_of
-        self._serves_blobs_as_files = serves_blobs_as_files
-        self._on_file = on_file
-        self._checks_signatures = checks_signatures
-        self._sources = sources
-        self._uncached = Uncached(reader.cache, sources.upstream, reader.downloader)
-        self.turns = sources.turns
-        self.openings = Openings(sources.limits, reader.cache.chunk_size)
-        self._versions = FileVersions(
-            sources.upstream, reader.replaced, resolver, self.keys, self.openings, sources.turns
-        )
-        self._known_sizes = known_sizes
+    _reader: Reader
+    resolver: Resolver
+    _sources: Sources
+    known_sizes: Mapping[tuple[str, str, Digest], int]
+    pull_through: bool
+    checks_signatures: bool = True
+    serves_blobs_as_files: bool = True
+    on_file: Callable[[Content, Entry], None] = lambda _content, _entry: None
+
+    def __post_init__(self) -> None:
+        reader, upstream = self._reader, self._sources.upstream
         self.cache = reader.cache
-        self.resolver = resolver
-        self._reader = reader
-        self._pull_through = pull_through
+        self.fingerprints = Fingerprints()
+        self.keys = FileKeys(self.cache, self.resolver, self.fingerprints)
+        self.key_of = self.keys.key_of
+        self.turns = self._sources.turns
+        self.openings = Openings(self._sources.limits, self.cache.chunk_size)
+        self._uncached = Uncached(self.cache, upstream, reader.downloader)
+        self._versions = FileVersions(upstream, reader.replaced, self.resolver, self.keys, self.openings, self.turns)
         self._asking: SingleFlight[tuple[object, ...], Stat] = SingleFlight()
 
     # Blobs and files
@@ -212,7 +193,7 @@ class BlobFinder:
         if stat is None and self._may_ask(location):
             stat = reported or await self._sources.upstream.stat(location)
         if stat is None:
-            raise at_no_node(digest, pull_through=self._pull_through)
+            raise at_no_node(digest, pull_through=self.pull_through)
         # The digest identifies the content better than the host's validator, which can change with each redirect of a
         # registry.
         return Stat(stat.size, None, stat.media_type, stat.ranged, encoding=stat.encoding)
@@ -221,15 +202,9 @@ class BlobFinder:
         """Return the blob's size if it is known from a recently read manifest or from a model hub; otherwise None."""
         if isinstance(location, FileAtUrl):
             return location.size
-        return self._known_sizes.get((location.registry, location.repository, digest))
+        return self.known_sizes.get((location.registry, location.repository, digest))
 
-    async def resolve(
-        self,
-        location: FileAtUrl,
-        *,
-        reuse: Reuse | None = None,
-        is_trial: bool = False,
-    ) -> Resolution:
+    async def resolve(self, location: FileAtUrl, *, reuse: Reuse | None = None, is_trial: bool = False) -> Resolution:
         """Return the current version of a URL, as upstream reports it to this client.
 
         `reuse` overrides `--tag-ttl`.
@@ -269,7 +244,7 @@ class BlobFinder:
 
         Returns None for the node's own requests without a credential or signature.
         """
-        signature = (location.url if self._checks_signatures else "any") if location.is_signed else None
+        signature = (location.url if self.checks_signatures else "any") if location.is_signed else None
         if location.credential is None and signature is None and location.requester is Requester.NODE:
             return None
         return location.requester.cache_key(location.credential, signature)
@@ -283,11 +258,11 @@ class BlobFinder:
             return replace(blob, seen_at=version.seen_at)
         found = self.file(location, version, key)
         if found.entry is not None:
-            self._on_file(found.content, found.entry)
+            self.on_file(found.content, found.entry)
         return replace(found, seen_at=version.seen_at)
 
     async def _as_blob(self, location: FileAtUrl, version: Resolution, key: ContentKey) -> Found | None:
-        if not self._serves_blobs_as_files or self.keys.is_here(key):
+        if not self.serves_blobs_as_files or self.keys.is_here(key):
             return None
         digest = await self.keys.blob_of(location, key)
         if digest is None or version.size is None:
@@ -340,7 +315,7 @@ class BlobFinder:
         return await self.find_version(location, version, await self.key_of(location, version))
 
     def _may_ask(self, location: Location) -> bool:
-        return isinstance(location, FileAtUrl) or (self._pull_through and not location.peers_only)
+        return isinstance(location, FileAtUrl) or (self.pull_through and not location.peers_only)
 
     def _create_entry(self, key: ContentKey, digest: Digest | None, stat: Stat, location: Location) -> Found:
         """Create the cache entry for a blob or file, and return the content together with its entry.

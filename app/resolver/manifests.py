@@ -34,13 +34,7 @@ from app.content.names import DELETED_TAG, Name, Resolution
 from app.content.requester import Requester
 from app.content.source import ManifestStat, SourceKind
 from app.download.reader import Reader
-from app.errors import (
-    ContentUnknown,
-    DigestMismatch,
-    PeerdError,
-    UpstreamDenied,
-    UpstreamUnavailable,
-)
+from app.errors import ContentUnknown, DigestMismatch, PeerdError, UpstreamDenied, UpstreamUnavailable
 from app.resolver.blobs import Sources, at_no_node
 from app.resolver.documents import Documents, bytes_of
 from app.resolver.resolver import Resolver, Usable
@@ -83,6 +77,7 @@ class _AnyOrigin(Origins):
     """Lets each copy be served for each registry."""
 
 
+@dataclass(eq=False, repr=False)
 class Manifests:
     """Finds, verifies and stores manifests and image indexes.
 
@@ -91,30 +86,21 @@ class Manifests:
     the download of a manifest.
     """
 
-    def __init__(
-        self,
-        reader: Reader,
-        resolver: Resolver,
-        sources: Sources,
-        answers: TagAnswers,
-        *,
-        pull_through: bool,
-        tag_seconds: float = 0.0,
-        shares_imports: bool = False,
-    ) -> None:
+    _reader: Reader
+    _resolver: Resolver
+    _sources: Sources
+    answers: TagAnswers
+    pull_through: bool
+    tag_seconds: float = 0.0
+    shares_imports: bool = False
+
+    def __post_init__(self) -> None:
         self.origins: Origins = _AnyOrigin()
-        self.download: Callable[[ManifestInRegistry], Awaitable[tuple[bytes, str]]] = sources.upstream.manifest
-        self.answers = answers
-        self._tag_seconds = tag_seconds
-        self._shares_imports = shares_imports
-        self._sources = sources
+        self.download: Callable[[ManifestInRegistry], Awaitable[tuple[bytes, str]]] = self._sources.upstream.manifest
         # By repository, because a manifest can claim a wrong size for a blob that other repositories have too.
         self.blob_sizes: LRUCache[tuple[str, str, Digest], int] = LRUCache(SIZES_MAX)
-        self._documents = Documents(
-            reader, sources.metadata_sources, kind="manifest", size_max=DOCUMENT_SIZE_MAX, is_type=is_document_type
-        )
-        self._resolver = resolver
-        self.pull_through = pull_through
+        others = self._sources.metadata_sources
+        self._documents = Documents(self._reader, others, "manifest", DOCUMENT_SIZE_MAX, is_document_type)
         self._asking: SingleFlight[tuple[object, ...], FoundManifest] = SingleFlight()
 
     async def resolve(self, location: ManifestInRegistry) -> Resolution:
@@ -138,8 +124,8 @@ class Manifests:
             (location, location.login.stops_at_challenge),
             ask_upstream,
             credential=None if is_shared else credential,
-            reuse=Reuse(self._tag_seconds),
-            asks_alone=not self._tag_seconds,  # A request that is in progress may have begun before the tag has moved.
+            reuse=Reuse(self.tag_seconds),
+            asks_alone=not self.tag_seconds,  # A request that is in progress may have begun before the tag has moved.
             shows_deletion=False,
         )
         if current.digest is None:
@@ -196,7 +182,7 @@ class Manifests:
         Anyone with access to a node can set such a name, so none counts once the registry has given an answer. But in
         an air gap, imports take the registry's place.
         """
-        if self._shares_imports:
+        if self.shares_imports:
             return [Name.of_pulled(tag), Name.of_imported(tag)]
         return [] if was_named else [Name.of_pulled(tag)]
 
@@ -212,7 +198,7 @@ class Manifests:
 
     async def is_imported(self, location: ManifestInRegistry) -> bool:
         """Return whether some node has imported an image with this tag, which is not shared."""
-        return not self._shares_imports and bool(await self._resolver.known(Name.of_imported(name_of(location))))
+        return not self.shares_imports and bool(await self._resolver.known(Name.of_imported(name_of(location))))
 
     async def last_seen(self, location: ManifestInRegistry) -> Resolution | None:
         """Return a resolution of the tag, even if upstream has deleted the tag; None if no node has a manifest for it.

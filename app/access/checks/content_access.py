@@ -7,7 +7,7 @@ resolver.
 import asyncio
 from collections.abc import Callable
 from contextlib import suppress
-from dataclasses import replace
+from dataclasses import dataclass, replace
 
 from cachetools import LRUCache
 
@@ -47,31 +47,30 @@ from app.upstream.registry import ListPage
 from app.upstream.source import UpstreamSource
 
 
+@dataclass(eq=False, repr=False)
 class ContentAccess:
     """Finds blobs, files and manifests for clients, after checking that the client may read them.
 
     Callers must create their locations with this object's `requester`.
 
-    The names of authorized manifests and files are passed to `labels`, for `peerd ls`. `labels` stores only the names
+    The names of authorized manifests and files are passed to `_labels`, for `peerd ls`. That stores only the names
     that every client may see. `on_manifest` is called with the location, by digest, of each such manifest.
     """
 
-    def __init__(
-        self,
-        authorizer: Authorizer,
-        blob_finder: BlobFinder,
-        manifests: Manifests,
-        upstream: UpstreamSource,
-        labels: Labels,
-        repositories: Repositories,
-    ) -> None:
-        self.authorizer = authorizer
+    authorizer: Authorizer
+    _blob_finder: BlobFinder
+    _manifests: Manifests
+    _upstream: UpstreamSource
+    _labels: Labels
+    repositories: Repositories
+
+    def __post_init__(self) -> None:
+        authorizer, blob_finder, manifests = self.authorizer, self._blob_finder, self._manifests
         self.requester = authorizer.policy.requester
         self.outages = authorizer.outages
-        self.repositories = repositories
-        context = LookupContext(authorizer, blob_finder, manifests, upstream, Variants(blob_finder))
-        self.requests = Requests(authorizer.policy, context, repositories)
-        self.registry_hosts = upstream.registry_hosts
+        context = LookupContext(authorizer, blob_finder, manifests, self._upstream, Variants(blob_finder))
+        self.requests = Requests(authorizer.policy, context, self.repositories)
+        self.registry_hosts = self._upstream.registry_hosts
         # These check no access, so they are only for content that `find` has returned.
         self.reading = blob_finder.reading
         self.pass_through = blob_finder.pass_through
@@ -81,10 +80,6 @@ class ContentAccess:
         self.digest_names = blob_finder.keys.digest_names
         self._policy = authorizer.policy
         self._tags = Tags(self.requests)
-        self._labels = labels
-        self._blob_finder = blob_finder
-        self._manifests = manifests
-        self._upstream = upstream
         self._uncacheable_by_agent: LRUCache[Name, None] = LRUCache(UNCACHEABLE_MAX)
         self.on_manifest: Callable[[ManifestInRegistry], None] = lambda _manifest: None
 

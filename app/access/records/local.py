@@ -2,7 +2,7 @@
 
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from itertools import chain
 
 from app.access.records.peers import Question, Report
@@ -39,6 +39,7 @@ PUBLIC_MS = 30_000
 Images = Mapping[Name, Sequence[SharedImage]]
 
 
+@dataclass(eq=False, repr=False)
 class LocalFacts:
     """This node's part of what the cluster knows.
 
@@ -47,26 +48,19 @@ class LocalFacts:
     in gossip.
     """
 
-    def __init__(
-        self,
-        cache: ChunkCache,
-        images: Callable[[], Images],
-        kept: Kept,
-        repositories: Repositories,
-        *,
-        is_listed: Callable[[str], bool],
-        knows_images: Callable[[], bool] = lambda: True,
-        listener: KeyListener = NO_LISTENER,
-    ) -> None:
-        self.images = images
-        self.host_id = repositories.host_id
-        self._cache = cache
-        self._kept = kept
-        self._is_listed = is_listed
-        self._knows_images = knows_images
+    _cache: ChunkCache
+    images: Callable[[], Images]
+    _kept: Kept
+    _repositories: Repositories
+    is_listed: Callable[[str], bool]
+    knows_images: Callable[[], bool] = lambda: True
+    listener: KeyListener = NO_LISTENER
+
+    def __post_init__(self) -> None:
+        self.host_id = self._repositories.host_id
         self._indexed: Images = {}
         self._by_blob: Mapping[Digest, Sequence[tuple[Name, SharedImage]]] = {}
-        self.store = FactStore(cache, self._in_use, listener=listener)
+        self.store = FactStore(self._cache, self._in_use, listener=self.listener)
 
     def images_with(self, digest: Digest) -> Sequence[tuple[Name, SharedImage]]:
         """Return containerd's images that list a blob or manifest, each with its repository."""
@@ -176,7 +170,7 @@ class LocalFacts:
         return {
             self.host_id(image.location.registry)
             for image in held
-            if digest in (image.labelled if self._is_listed(image.location.registry) else image.from_host)
+            if digest in (image.labelled if self.is_listed(image.location.registry) else image.from_host)
         }
 
     def note_use(self, question: Question, *, is_here: bool, is_vouched: bool) -> None:
@@ -220,7 +214,7 @@ class LocalFacts:
         return self.store.add(scope, found)
 
     def _in_use(self) -> tuple[set[Name], set[str]] | None:
-        if not (self._knows_images() and self._kept.is_known()):
+        if not (self.knows_images() and self._kept.is_known()):
             return None
         images = self.images()
         digests = {digest for some in images.values() for image in some for digest in image.blobs | image.absent}

@@ -29,12 +29,7 @@ def output_of(command: Sequence[str], request: bytes, variables: Mapping[str, st
     """
     try:
         process = Popen(  # noqa: S603 -- the operator's own file names it
-            command,
-            stdin=PIPE,
-            stdout=PIPE,
-            stderr=DEVNULL,
-            env={**os.environ, **variables},
-            process_group=0,
+            command, stdin=PIPE, stdout=PIPE, stderr=DEVNULL, env={**os.environ, **variables}, process_group=0
         )
     except OSError as error:
         raise ProgramFailed(f"cannot be run: {error.strerror}") from None

@@ -234,12 +234,7 @@ class Tokens:
         self._logins.pop(self.key(scope), None)
 
     async def login(
-        self,
-        scope: LoginScope,
-        offered: Sequence[Challenge],
-        refused: str | None,
-        attempt: int,
-        budget: RetryBudget,
+        self, scope: LoginScope, offered: Sequence[Challenge], refused: str | None, attempt: int, budget: RetryBudget
     ) -> Login | None:
         """Log in with one of the challenges in `offered`, after the host has rejected the `Authorization` `refused`.
 
@@ -272,12 +267,7 @@ class Tokens:
         return await self._in_flight.ask(f"{key} {attempt}", replace_login)
 
     async def _log_in(
-        self,
-        scope: LoginScope,
-        offered: Sequence[Challenge],
-        refused: str | None,
-        attempt: int,
-        budget: RetryBudget,
+        self, scope: LoginScope, offered: Sequence[Challenge], refused: str | None, attempt: int, budget: RetryBudget
     ) -> Login | None:
         """Try each of the identity's passwords with each challenge, and return the first login. See `login`."""
         is_for_password = scope.client_credential is not None and scope.pull_token is None

@@ -182,10 +182,11 @@ class UpstreamPolicy:
         return _first_of_each_family(allowed)
 
 
+@dataclass(frozen=True, slots=True)
 class Guard:
     """Applies the policy to every URL and every connection to an upstream.
 
-    Args:
+    Attributes:
         policy: which hosts are allowed.
         proxies: from `HTTP_PROXY` and similar variables. Behind a proxy, only the host in the URL is checked, because
             the proxy resolves it.
@@ -193,18 +194,10 @@ class Guard:
         resolve: looks up a host name, like `DnsLookups.addresses`.
     """
 
-    def __init__(
-        self,
-        policy: UpstreamPolicy,
-        proxies: Proxies,
-        *,
-        on_refused: Callable[[str], None],
-        resolve: Resolve,
-    ) -> None:
-        self._policy = policy
-        self._proxies = proxies
-        self._on_refused = on_refused
-        self._resolve = resolve
+    policy: UpstreamPolicy
+    proxies: Proxies
+    on_refused: Callable[[str], None]
+    resolve: Resolve
 
     def url(self, text: str, requester: Requester) -> UpstreamUrl:
         """Parse and check a client's URL, and return it. Never blocks. Raises BadRequest or UpstreamForbidden."""
@@ -220,7 +213,7 @@ class Guard:
     def check_requester(self, origin: Origin, requester: Requester) -> None:
         """Call `UpstreamPolicy.check_requester`, and count the request if it is refused."""
         with self.counting_refusals():
-            self._policy.check_requester(origin, requester)
+            self.policy.check_requester(origin, requester)
 
     def redirected(self, url: UpstreamUrl, location: str, *, by_registry: bool = False) -> UpstreamUrl:
         """Return the absolute URL for `location`, which is the target of a redirect or a token server's URL.
@@ -239,7 +232,7 @@ class Guard:
                 raise UpstreamUnavailable(f"{url.origin} redirects to an invalid URL: {error}") from error
             if target.origin == url.origin:
                 return self._checked(replace(target, referrer=url.referrer, headers=url.headers))
-            self._policy.check_requester(target.origin, url.requester)
+            self.policy.check_requester(target.origin, url.requester)
             if not by_registry:
                 target = replace(target, headers=for_other_origin(url.headers))
             elif (
@@ -252,11 +245,11 @@ class Guard:
 
     def proxy_for(self, url: UpstreamUrl) -> Proxy | None:
         """Return the proxy for requests to `url`, or None for a direct connection."""
-        return self._proxies.proxy_for(url.origin)
+        return self.proxies.proxy_for(url.origin)
 
     def is_listed(self, url: UpstreamUrl) -> bool:
         """Return whether an option lists the host of `url`."""
-        return self._policy.is_listed(url.origin.host, url.origin.port)
+        return self.policy.is_listed(url.origin.host, url.origin.port)
 
     async def addresses(self, host: str, port: int, referrer: Origin | None = None) -> tuple[Address, ...]:
         """Return the allowed addresses of `host`, best first. There is at least one.
@@ -268,7 +261,7 @@ class Guard:
             UpstreamForbidden: no address is allowed.
             UpstreamDown: the name has no address, or DNS does not respond.
         """
-        policy = self._policy
+        policy = self.policy
         if referrer is not None and (referrer.host, referrer.port) == (host, port):
             policy = policy.with_mirror(referrer)
             referrer = None
@@ -291,7 +284,7 @@ class Guard:
         try:
             yield
         except UpstreamForbidden as refusal:
-            self._on_refused(refusal.reason)
+            self.on_refused(refusal.reason)
             raise
 
     async def _is_private(self, registry: Origin) -> bool:
@@ -300,10 +293,10 @@ class Guard:
     async def _resolved(self, host: str, port: int) -> Sequence[Address]:
         if (address := literal(host)) is not None:
             return [address]
-        return await self._resolve(host, port)
+        return await self.resolve(host, port)
 
     def _policy_for(self, url: UpstreamUrl) -> UpstreamPolicy:
-        return self._policy.with_mirror(url.origin) if url.referrer == url.origin else self._policy
+        return self.policy.with_mirror(url.origin) if url.referrer == url.origin else self.policy
 
     def _checked(self, url: UpstreamUrl) -> UpstreamUrl:
         policy = self._policy_for(url)

@@ -249,8 +249,7 @@ def _name_or_ipv4(host: str) -> str:
             return str(IPv4Address(host))
         except ValueError:
             raise UpstreamForbidden(
-                f"{host[:64]} is not a standard IPv4 address; write it as four decimal numbers",
-                reason="address",
+                f"{host[:64]} is not a standard IPv4 address; write it as four decimal numbers", reason="address"
             ) from None
     if len(host) > 253 or not _NAME.fullmatch(host):
         raise UpstreamForbidden("the URL's host is not a valid name of letters, digits and dashes", reason="host")
