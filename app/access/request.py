@@ -139,6 +139,12 @@ class AccessRequest[T]:
         return isinstance(self.location, BlobInRegistry | ManifestInRegistry)
 
     @property
+    def has_turn(self) -> bool:
+        """Whether `UpstreamLookup.expect_download` has made this the first request for a blob, or has waited for it."""
+        opening = None if isinstance(self.location, ManifestInRegistry) else self.location.opening
+        return opening is not None and opening.has_turn
+
+    @property
     def key(self) -> ContentKey | None:
         """The content key, if the content was requested by digest; otherwise None."""
         return self.digest_version.key if self.digest_version else None
@@ -149,11 +155,6 @@ class UpstreamLookup[T](ABC):
 
     There is a subclass for each kind of content. A lookup only reports what it finds, and the authorizer decides.
     """
-
-    @property
-    def has_turn(self) -> bool:
-        """Whether `expect_download` has made this request the first for its content, or has waited for the first."""
-        return False
 
     async def expect_download(self) -> None:
         """Let `ask` begin the download of content that no node has, or else wait for the node that does so."""

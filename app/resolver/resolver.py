@@ -82,12 +82,13 @@ class _Latest:
         return self.asked_at == asked_at
 
 
+@dataclass(eq=False, repr=False)
 class Resolver:
     """Resolves names, and remembers the results.
 
-    Args:
-        table: stores the last resolution of each name.
-        metadata_sources: containerd and other nodes, which have resolutions of their own.
+    Attributes:
+        _table: stores the last resolution of each name.
+        _metadata_sources: containerd and other nodes, which have resolutions of their own.
         ttl_seconds: how long a resolution is reused, unless a caller says otherwise.
         credential_ttl_seconds: a resolution for a request with a credential is reused for at most this long, even if
             `ttl_seconds` is longer (`--consent-ttl`).
@@ -95,28 +96,20 @@ class Resolver:
         clock: in seconds since the epoch, because nodes exchange these times.
     """
 
-    def __init__(
-        self,
-        table: NameTable,
-        metadata_sources: Sequence[MetadataSource],
-        *,
-        ttl_seconds: float,
-        credential_ttl_seconds: float = float("inf"),
-        listener: KeyListener = advertised.NO_LISTENER,
-        clock: Callable[[], float] = time.time,
-    ) -> None:
-        self.ttl_seconds = ttl_seconds
-        self._table = table
-        self._metadata_sources = metadata_sources
-        self._credential_ttl_seconds = credential_ttl_seconds
-        self.clock = clock
+    _table: NameTable
+    _metadata_sources: Sequence[MetadataSource]
+    ttl_seconds: float
+    credential_ttl_seconds: float = math.inf
+    listener: KeyListener = advertised.NO_LISTENER
+    clock: Callable[[], float] = time.time
+
+    def __post_init__(self) -> None:
         self._recent = ResolutionCache()
         self._asking_upstream: SingleFlight[Hashable, Resolution] = SingleFlight()
         self._latest: WeakValueDictionary[Hashable, _Latest] = WeakValueDictionary()
         self._kept: dict[Name, Resolution] = {}
-        self._withdrawn: TTLCache[Name, Resolution] = TTLCache(math.inf, WITHDRAWN_SECONDS, clock)
-        self._listener = listener
-        listener.advertise(advertised.name(name.identity) for name in table)
+        self._withdrawn: TTLCache[Name, Resolution] = TTLCache(math.inf, WITHDRAWN_SECONDS, self.clock)
+        self.listener.advertise(advertised.name(name.identity) for name in self._table)
 
     async def resolve(
         self,
@@ -204,8 +197,8 @@ class Resolver:
         before = self._kept
         self._kept = {Name.of_kept(name): found for name, found in resolutions.items()}
         self._withdrawn.update({name: before[name] for name in before.keys() - self._kept.keys()})
-        self._listener.withdraw(_keys_of_kept(before.keys() - self._kept.keys()))
-        self._listener.advertise(_keys_of_kept(self._kept.keys() - before.keys()))
+        self.listener.withdraw(_keys_of_kept(before.keys() - self._kept.keys()))
+        self.listener.advertise(_keys_of_kept(self._kept.keys() - before.keys()))
 
     async def note(self, name: Name, found: Resolution) -> None:
         """Store and advertise a resolution that did not come from `resolve`. Its time is set to now."""
@@ -279,7 +272,7 @@ class Resolver:
         """Delete the resolution of a name that upstream does not know any more."""
         await self.expire(name)
         if self._table.forget(name):
-            self._listener.withdraw([advertised.name(name.identity)])
+            self.listener.withdraw([advertised.name(name.identity)])
 
     async def expire(self, name: Name) -> None:
         """Drop a name's resolutions from memory, so that the next request resolves the name again.
@@ -292,7 +285,7 @@ class Resolver:
         reuse = reuse or Reuse(self.ttl_seconds)
         if credential is None:
             return reuse
-        return replace(reuse, ttl_seconds=min(reuse.ttl_seconds, self._credential_ttl_seconds))
+        return replace(reuse, ttl_seconds=min(reuse.ttl_seconds, self.credential_ttl_seconds))
 
     def _fresh_seconds(self, found: Resolution, reuse: Reuse) -> float:
         if not _names_a_version(found):
@@ -326,6 +319,6 @@ class Resolver:
         # The table has dropped these names. Expire them, so that their next request stores them again.
         for old in forgotten:
             await self.expire(old)
-        self._listener.advertise([advertised.name(name.identity)])
+        self.listener.advertise([advertised.name(name.identity)])
         if forgotten:
-            self._listener.withdraw([advertised.name(old.identity) for old in forgotten])
+            self.listener.withdraw([advertised.name(old.identity) for old in forgotten])

@@ -11,7 +11,6 @@ without a response from DNS, the next lookup of that name has a short deadline. 
 import asyncio
 import socket
 from collections.abc import Sequence
-from dataclasses import dataclass
 from ipaddress import ip_address
 
 from app.concurrency.tasks import Tasks
@@ -41,17 +40,8 @@ The limit is needed because each lookup takes a thread, and clients can ask for 
 """
 
 
-@dataclass(frozen=True, slots=True)
-class _DnsLookup:
-    """A lookup in progress.
-
-    Attributes:
-        result: the task that returns the addresses, or the error of the lookup.
-        deadline: the time until which requests wait for the result, by the event loop's clock.
-    """
-
-    result: asyncio.Task[Sequence[Address] | OSError]
-    deadline: float
+_DnsLookup = tuple[asyncio.Task[Sequence[Address] | OSError], float]
+"""A lookup in progress, and the time until which requests wait for it, by the event loop's clock."""
 
 
 class DnsLookups:
@@ -76,10 +66,10 @@ class DnsLookups:
             UpstreamUnresolved: the name has no address, or DNS does not respond.
             UpstreamUnavailable: too many other names are being looked up.
         """
-        lookup = self._in_progress.get((host, port)) or self._start(host, port)
+        result, deadline = self._in_progress.get((host, port)) or self._start(host, port)
         try:
-            async with asyncio.timeout_at(lookup.deadline):
-                found = await asyncio.shield(lookup.result)
+            async with asyncio.timeout_at(deadline):
+                found = await asyncio.shield(result)
         except TimeoutError as error:
             raise UpstreamUnresolved(f"DNS did not answer for {host}", host=host) from error
         if isinstance(found, OSError):
@@ -93,9 +83,8 @@ class DnsLookups:
             raise UpstreamUnavailable(f"cannot look up {host}: DNS has not answered for {LOOKUPS_MAX} other names yet")
         seconds = AFTER_SILENCE_SECONDS if self._hosts.get(host).is_dns_silent else TIMEOUT_SECONDS
         result = self._tasks.create_task(self._look_up(host, port), name=f"look up {host}")
-        lookup = _DnsLookup(result, deadline=asyncio.get_running_loop().time() + seconds)
-        self._in_progress[host, port] = lookup
-        return lookup
+        self._in_progress[host, port] = result, asyncio.get_running_loop().time() + seconds
+        return self._in_progress[host, port]
 
     async def _look_up(self, host: str, port: int) -> Sequence[Address] | OSError:
         clock = asyncio.get_running_loop().time

@@ -188,7 +188,7 @@ class Authorizer:
 
         Return the error of the anonymous request, if it has failed.
         """
-        if request.key and self.policy.shares_results and not (lookup.has_turn or self.is_confirmed(request)):
+        if request.key and self.policy.shares_results and not (request.has_turn or self.is_confirmed(request)):
             await self.facts.learn_from_peer(Question(request.scope, request.key, request.location.host))
         try:
             if not self.is_confirmed(request) or self._is_public_in_doubt(request):
@@ -212,7 +212,7 @@ class Authorizer:
         if self._knows_if_public(request):
             return
         at = request.location
-        peers = self.facts.peers if self.policy.shares_results and not lookup.has_turn else NoPeers()
+        peers = self.facts.peers if self.policy.shares_results and not request.has_turn else NoPeers()
         async with nullcontext() if isinstance(at, FileAtUrl) else peers.first_check(at) as theirs:
             self.facts.add_dated(request.scope, theirs or ())
             if not self._knows_if_public(request):

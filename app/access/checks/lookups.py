@@ -184,11 +184,6 @@ class BlobLookup(ByDigest[Location, Stat, Found]):
         self._question = Question(scope, self.key, location.host)
         self._is_listed = is_listed
 
-    @property
-    def has_turn(self) -> bool:
-        """See `UpstreamLookup`."""
-        return self.location.opening is not None and self.location.opening.has_turn
-
     async def expect_download(self) -> None:
         """See `UpstreamLookup`. The first node also tells the others whether the repository contains the blob."""
         at, finder, facts = self.location, self._context.blob_finder, self._context.authorizer.facts

@@ -286,8 +286,8 @@ FAULTS = {
     "tag-is-remembered": _fault(
         10,
         {"parity", "push"},
-        ("resolver/manifests.py", "Reuse(self._tag_seconds)", "Reuse(30.0)"),
-        ("resolver/manifests.py", "asks_alone=not self._tag_seconds", "asks_alone=False"),
+        ("resolver/manifests.py", "Reuse(self.tag_seconds)", "Reuse(30.0)"),
+        ("resolver/manifests.py", "asks_alone=not self.tag_seconds", "asks_alone=False"),
     ),
     "pull-by-digest-asks-nobody": _fault(
         10,
@@ -353,7 +353,11 @@ FAULTS = {
     "import-is-shared": _fault(
         11,
         {"parity", "import_image"},
-        ("resolver/manifests.py", "self._shares_imports = shares_imports", "self._shares_imports = True"),
+        (
+            "resolver/manifests.py",
+            "self.origins: Origins = _AnyOrigin()",
+            "self.origins, self.shares_imports = _AnyOrigin(), True",
+        ),
         ("access/build.py", "shares_imports=settings.air_gapped", "shares_imports=True"),
     ),
     "name-in-containerd-wins": _fault(11, {"parity", "retag"}, ("resolver/manifests.py", "[] if was_named else ", "")),
