@@ -6,6 +6,7 @@ for that, and then find a running download.
 """
 
 import asyncio
+import re
 from collections.abc import Hashable
 from contextlib import AbstractAsyncContextManager, AsyncExitStack
 from urllib.parse import urlsplit
@@ -23,6 +24,9 @@ blob it requests BEGINNING_BYTES, because several connections then bring the res
 WAIT_SECONDS = 4.0
 """How long a request waits for an earlier one on this node. The time is less than the default `--mirror-timeout`."""
 
+_NO_SECRET = re.compile(r"download|[a-z_-]+=([01]|true|false|yes|no|v?\d{1,4}(\.\d{1,4})+)", re.IGNORECASE)
+"""Matches the fields of a query that anybody could guess: switches and version numbers."""
+
 
 def opening_bytes(size: int | None) -> int:
     """Return how many bytes of a blob or file of this size its access check requests at most."""
@@ -34,9 +38,11 @@ def opening_bytes(size: int | None) -> int:
 def may_work_once(location: Location) -> bool:
     """Return whether a URL may be a link that works only once, so that one response must bring the whole file.
 
-    The signatures of the known stores work any number of times.
+    Such a link needs a secret. The signatures of the known stores work any number of times.
     """
-    return isinstance(location, FileAtUrl) and bool(urlsplit(location.url).query) and not location.is_signed
+    if not isinstance(location, FileAtUrl) or location.is_signed:
+        return False
+    return not all(_NO_SECRET.fullmatch(field) for field in urlsplit(location.url).query.split("&") if field)
 
 
 class Openings:

@@ -53,8 +53,9 @@ def test_small_file_costs_one_request_and_is_cached(origin: Origin, node: LocalN
     assert set(ranges_asked(origin, path)[1:]) <= {"bytes=0-0"}
 
 
-def test_large_file_continues_after_its_beginning(origin: Origin, node: LocalNode, path: str) -> None:
-    assert body(node, origin.at(path, file(LARGE, ETag='"1"'))) == LARGE
+@pytest.mark.parametrize("query", ["", "?download", "?download=true", "?raw=1&version=v1.2.3"])
+def test_large_file_continues_after_its_beginning(origin: Origin, node: LocalNode, path: str, query: str) -> None:
+    assert body(node, origin.at(path, file(LARGE, ETag='"1"')) + query) == LARGE
     first, *further = ranges_asked(origin, path)
     assert first == f"bytes=0-{8 * MIB - 1}"
     assert min(int(one.removeprefix("bytes=").partition("-")[0]) for one in further) == 8 * MIB
@@ -70,10 +71,14 @@ def test_client_that_does_not_read_all_begins_no_download(
 
 
 @pytest.mark.parametrize("headers", [{}, TOKEN], ids=["plain", "token"])
-@pytest.mark.parametrize("data", [SMALL, LARGE], ids=["small", "large"])
+@pytest.mark.parametrize(
+    ("data", "query"),
+    [(SMALL, "?ticket=4711"), (LARGE, "?ticket=4711"), (LARGE, "?download=1&t=abc"), (LARGE, "?xkqzwb")],
+    ids=["small", "large", "with a switch", "without a name"],
+)
 def test_link_that_works_once_is_downloaded_once(
-    origin: Origin, node: LocalNode, path: str, data: bytes, headers: dict[str, str]
+    origin: Origin, node: LocalNode, path: str, data: bytes, query: str, headers: dict[str, str]
 ) -> None:
-    url = origin.at(path, once(file(data, ETag='"1"'))) + "?ticket=4711"
+    url = origin.at(path, once(file(data, ETag='"1"'))) + query
     assert body(node, url, headers) == data
     assert body(node, url, headers | {"Cache-Control": "no-cache"}) == 403
