@@ -3,8 +3,7 @@
 import asyncio
 import threading
 import time
-from collections.abc import AsyncGenerator, Callable, Iterator, Mapping
-from concurrent.futures import Executor
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
 from types import SimpleNamespace
@@ -164,27 +163,10 @@ class _Download:
             write(memoryview(piece))
 
 
-class _ControlClient(RegistryClient):
-    async def _body(self, answer: UpstreamResponse) -> AsyncGenerator[bytes]:
-        """The response to an access check may begin a download."""
-        machine = PROCESS.get().machine
-        link, is_download = machine.world.upstream_link, answer.status == 206 and len(answer.body) > 1
-        if not is_download:
-            yield answer.body
-            return
-        for piece in link.pieces(answer.body):
-            await (asyncio.Future() if _link_of(machine).is_silent else link.carry(len(piece)))
-            link.sent += len(piece)
-            yield piece
-
-
 class _ByteConnections(RegistryClient):
-    def __init__(self, _dialler: object, executor: Executor, *_: object, **__: object) -> None:
-        self._executor = executor
-
-    async def finish(self, *arguments: Any, **options: Any) -> None:
+    async def finish(self, begun: UpstreamResponse, read_body: Any) -> None:
         await _wait_for_cpu()
-        await super().finish(*arguments, **options)
+        await in_thread(partial(read_body, _Download(begun.body)))
 
     async def exchange(self, hop: Hop, headers: Mapping[str, str], receive: Any, **_: object) -> UpstreamResponse:
         await _wait_for_cpu()
@@ -212,7 +194,6 @@ def with_links() -> Iterator[None]:
         "app.swarm.client.peer_client._connect": _connect,
         "app.swarm.client.peer_client.ask": _Connection.ask,
         "app.pull_tracker.watch.read_cpu": _read_cpu,
-        "app.upstream.source.ControlClient": _ControlClient,
         "app.upstream.source.ByteConnections": _ByteConnections,
         "app.download.range_fetch._RangeTransfer._wait_for_turn": _WAIT_FOR_TURN,
         "app.download.range_fetch.threading": SimpleNamespace(Lock=threading.Lock, Event=Event),
