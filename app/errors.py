@@ -24,7 +24,6 @@
     │   │   └── NodeNotLoggedIn         the node's credential provider had no current password
     │   ├── UpstreamUnavailable         no usable response; other clients may get one
     │   │   ├── UpstreamLimited         429: a rate limit
-    │   │   │   └── LoginLimited        it applies to logins
     │   │   ├── UpstreamDown            no connection, no response, or 5xx: an outage
     │   │   │   ├── PageInsteadOfToken  a token server sends a page
     │   │   │   └── UpstreamUnresolved  DNS gives no address
@@ -203,15 +202,6 @@ class UpstreamLimited(UpstreamUnavailable):
     def __init__(self, message: str, *, retry_after_seconds: float | None = None, was_sent: bool = False) -> None:
         super().__init__(message, retry_after_seconds=retry_after_seconds)
         self.was_sent = was_sent
-
-
-class LoginLimited(UpstreamLimited):
-    """A registry's token server has responded with 429, so that no request of a pull can be sent."""
-
-    @classmethod
-    def after(cls, limit: UpstreamLimited) -> Self:
-        """Return the error for a login that has ended with `limit`."""
-        return cls(str(limit), retry_after_seconds=limit.retry_after_seconds, was_sent=limit.was_sent)
 
 
 class UpstreamDown(UpstreamUnavailable):

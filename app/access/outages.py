@@ -28,7 +28,7 @@ from app.concurrency.response_outcome import ClientLeft, cause_of
 from app.concurrency.single_flight import mark_retrieved
 from app.concurrency.tasks import Tasks
 from app.content.location import BlobInRegistry, ManifestInRegistry, Requested
-from app.errors import LoginLimited, PeerdError, UpstreamLimited, UpstreamUnavailable, anew, without_frames
+from app.errors import PeerdError, UpstreamLimited, UpstreamUnavailable, anew, without_frames
 from app.upstream.hosts import Hosts, Outage, Probed, Unanswered
 
 SUSPICION_SECONDS = 1.0
@@ -251,8 +251,7 @@ class OutageDetector:
     ) -> tuple[Fallback[T], PeerdError] | None:
         """Return the fallback, and the reason for it, if an earlier failure stands for this request; otherwise None.
 
-        Without a fallback, that failure is raised. But a blob is tried unless logins are limited, because Docker Hub
-        limits only manifests.
+        Without a fallback, that failure is raised for a manifest. A blob is tried, as Docker Hub limits only manifests.
         """
         if not waiter.continues_pull:  # The failure of the client's last pull must not be taken for that of this one.
             self._outage(location).of(waiter.client).of_pull = None
@@ -261,7 +260,7 @@ class OutageDetector:
         reason, found = anew(failure), await find_fallback()
         if isinstance(found, Fallback):
             return None if found.needs_outage else (found, reason)
-        if isinstance(location, ManifestInRegistry) or isinstance(failure, LoginLimited):
+        if isinstance(location, ManifestInRegistry):
             raise _explained(reason, found)
         return None
 
@@ -272,7 +271,7 @@ class OutageDetector:
             value = await ask()
         except NoUsableResponse as failure:
             if isinstance(failure.error, UpstreamLimited):
-                self._spare_rest_of_pull(waiter, location, type(failure.error)(f"{location.host} keeps answering 429"))
+                self._spare_rest_of_pull(waiter, location, UpstreamLimited(f"{location.host} keeps answering 429"))
             if self._clock() - began > PROBE_SECONDS:
                 self._note_wait(waiter, location, math.inf if failure.is_outage else BACKGROUND_SECONDS)
             raise

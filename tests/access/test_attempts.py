@@ -54,6 +54,16 @@ def test_rate_limit_gets_one_login_for_each_pull(
     assert ["rate-limiting" in one.seen for one in node.health.by_kind()["registry"]] == [True]
 
 
+def test_limited_login_of_another_pod_leaves_a_running_pull_its_new_layer(node: LocalNode, hub: FakeRegistry) -> None:
+    other = Image.of("other")
+    _, layer = other.parts
+    running = Pull(node, "red/other", ALICE, cache_control=FIRST)
+    assert running.get("manifests/v1") == other.manifest
+    hub.locked.add(ALICE)
+    assert attempt(node, FIRST) is None
+    assert running.get(layer) == other.layer
+
+
 def test_next_pull_hears_a_denial_directly_after_a_rate_limit(node: LocalNode, hub: FakeRegistry) -> None:
     hub.locked.add(ALICE)
     assert [attempt(node, FIRST), attempt(node, LAST)] == [None, IMAGE]

@@ -40,14 +40,12 @@ from app.content.location import Login as LoginMode
 from app.content.login_pages import is_html
 from app.content.pull_token import PullToken, unwrapped
 from app.errors import (
-    LoginLimited,
     LoginWanted,
     PageInsteadOfToken,
     UpstreamBlocked,
     UpstreamDenied,
     UpstreamDown,
     UpstreamForbidden,
-    UpstreamLimited,
     UpstreamUnavailable,
 )
 from app.upstream.auth.challenge import Challenge, challenges
@@ -280,8 +278,6 @@ class Tokens:
             if challenge.scheme == "bearer":
                 try:
                     authorization, seconds = await self._token(scope, challenge, credential, budget)
-                except UpstreamLimited as error:
-                    raise LoginLimited.after(error) from error
                 except UpstreamBlocked as error:
                     denial = denial or error  # It must not hide the denial of an earlier credential.
                 except UpstreamDenied as error:

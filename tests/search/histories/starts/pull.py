@@ -47,8 +47,14 @@ class Pull:
         for digest in image.parts:
             if containerd.is_unpacked(image, digest):
                 continue
+            limited = self._world.upstream.limited
+            before = len(limited)
             if not (containerd.has(digest) or await get("GET", image.path(digest), digest)):
                 self.failed_at = digest
+                # To ask for a part, a node may have to log in.
+                limited[before:] = [
+                    (node, digest if what.startswith("token?") else what) for node, what in limited[before:]
+                ]
                 return False
             if image.layers.get(digest, digest) != digest:  # It unpacks the layer, and finds another diff ID.
                 return False
