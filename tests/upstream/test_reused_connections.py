@@ -33,6 +33,22 @@ async def test_connection_is_reused(source: UpstreamSource) -> None:
         assert store.connections == 1
 
 
+@pytest.mark.parametrize("size", [10, 3 << 20], ids=["arrives with the headers", "arrives later"])
+@pytest.mark.parametrize(("unread", "connections"), [(0, 1), (1, 2)], ids=["all", "beginning"])
+async def test_connection_of_an_opened_response_is_reused_after_its_end(
+    source: UpstreamSource, size: int, unread: int, connections: int
+) -> None:
+    data = random.Random(2).randbytes(size)
+    async with upstream(serving(data, ETag='"e"')) as store:
+        for _request in range(2):
+            received = bytearray()
+            _, body = await source.respond(file(f"{store.url}/x"), {"Range": f"bytes=0-{size - 1}"})
+            await body.copy_to(received.extend, size - unread)
+            await body.close()
+            assert received == data[: size - unread]
+        assert store.connections == connections
+
+
 async def test_closed_idle_connection_is_replaced(source: UpstreamSource) -> None:
     async with upstream(in_turn(honest, then_close(b""), honest)) as store:
         what = content(file(f"{store.url}/x"), SIZE, etag('"e"'))
