@@ -3,7 +3,7 @@
 import asyncio
 import time
 from collections.abc import AsyncIterator, Mapping
-from contextlib import asynccontextmanager, suppress
+from contextlib import asynccontextmanager
 from dataclasses import replace
 from functools import partial
 
@@ -170,15 +170,24 @@ class Syncer:
                 progress.access = None
 
     async def _copy_deleted(self, content: KeptContent, progress: GoalProgress, error: ContentUnknown) -> bool:
-        """Copy a version from other nodes if its download has shown it to be deleted. Return whether that worked."""
+        """Copy a version from other nodes if its download has shown it to be deleted. Return whether that worked.
+
+        Raises NotCached if there is no room, which the operator can mend, unlike the 404.
+        """
         before = progress.upstream_state
-        with suppress(PeerdError):
-            if isinstance(before, Resolved) and (deleted := await content.deleted_by(progress, error)) is not None:
-                progress.upstream_state = deleted
-                await self._download(content, progress, Via.COPY)
-                return True
-        progress.upstream_state = before
-        return False
+        deleted = await content.deleted_by(progress, error) if isinstance(before, Resolved) else None
+        # Other keepers may have an older version, about which the 404 says nothing.
+        if deleted is None or before.version is None or deleted.version.version != before.version.version:
+            return False
+        progress.upstream_state = deleted
+        try:
+            await self._download(content, progress, Via.COPY)
+        except NotCached:
+            raise
+        except PeerdError:
+            progress.upstream_state = before
+            return False
+        return True
 
     async def _check_successor(self, content: KeptContent, new: KeptCopy, upstream_state: UpstreamState) -> None:
         """Before `new` replaces a complete older version, simulate pulls of it, which collects their facts.

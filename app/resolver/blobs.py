@@ -7,7 +7,7 @@ node's cache, then other nodes and containerd, then upstream. The chosen key dec
 
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import asynccontextmanager
-from dataclasses import dataclass, field, replace
+from dataclasses import KW_ONLY, dataclass, field, replace
 from typing import Protocol
 
 from app.cache.entry import Entry
@@ -115,6 +115,7 @@ class BlobFinder:
     resolver: Resolver
     _sources: Sources
     known_sizes: Mapping[tuple[str, str, Digest], int]
+    _: KW_ONLY
     pull_through: bool
     checks_signatures: bool = True
     serves_blobs_as_files: bool = True

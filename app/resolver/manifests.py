@@ -11,7 +11,7 @@ fail, although it would work without peerd.
 
 import logging
 from collections.abc import Awaitable, Callable
-from dataclasses import dataclass, replace
+from dataclasses import KW_ONLY, dataclass, replace
 from functools import partial
 from typing import Protocol
 
@@ -90,6 +90,7 @@ class Manifests:
     _resolver: Resolver
     _sources: Sources
     answers: TagAnswers
+    _: KW_ONLY
     pull_through: bool
     tag_seconds: float = 0.0
     shares_imports: bool = False
@@ -100,7 +101,9 @@ class Manifests:
         # By repository, because a manifest can claim a wrong size for a blob that other repositories have too.
         self.blob_sizes: LRUCache[tuple[str, str, Digest], int] = LRUCache(SIZES_MAX)
         others = self._sources.metadata_sources
-        self._documents = Documents(self._reader, others, "manifest", DOCUMENT_SIZE_MAX, is_document_type)
+        self._documents = Documents(
+            self._reader, others, kind="manifest", size_max=DOCUMENT_SIZE_MAX, is_type=is_document_type
+        )
         self._asking: SingleFlight[tuple[object, ...], FoundManifest] = SingleFlight()
 
     async def resolve(self, location: ManifestInRegistry) -> Resolution:

@@ -11,7 +11,7 @@ other stored resolutions are dropped when there are too many, but this resolutio
 import math
 import time
 from collections.abc import Awaitable, Callable, Hashable, Iterable, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import KW_ONLY, dataclass, replace
 from itertools import product
 from weakref import WeakValueDictionary
 
@@ -98,6 +98,7 @@ class Resolver:
 
     _table: NameTable
     _metadata_sources: Sequence[MetadataSource]
+    _: KW_ONLY
     ttl_seconds: float
     credential_ttl_seconds: float = math.inf
     listener: KeyListener = advertised.NO_LISTENER

@@ -54,7 +54,7 @@ class ContentAccess:
     Callers must create their locations with this object's `requester`.
 
     The names of authorized manifests and files are passed to `_labels`, for `peerd ls`. That stores only the names
-    that every client may see. `on_manifest` is called with the location, by digest, of each such manifest.
+    that every client may see. `on_manifest` is called with the location, by digest, of each authorized manifest.
     """
 
     authorizer: Authorizer

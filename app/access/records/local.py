@@ -2,7 +2,7 @@
 
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import KW_ONLY, dataclass, replace
 from itertools import chain
 
 from app.access.records.peers import Question, Report
@@ -52,6 +52,7 @@ class LocalFacts:
     images: Callable[[], Images]
     _kept: Kept
     _repositories: Repositories
+    _: KW_ONLY
     is_listed: Callable[[str], bool]
     knows_images: Callable[[], bool] = lambda: True
     listener: KeyListener = NO_LISTENER
