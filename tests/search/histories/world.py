@@ -82,6 +82,7 @@ class World:
         self.counts = counts
         self._defects = defects
         self.has_provider = history.has_provider
+        self.has_small_tables = history.has_small_tables
         self.plugin_seconds = history.plugin_seconds
         self.gossips: list[Gossip] = []
         self.machines = {

@@ -41,6 +41,8 @@ class Keepers:
         self._said: list[_Said] = []
         self.troubled_at = 0.0
         self._ready_since: dict[tuple[Machine, str], float] = {}
+        self._were_ready: set[tuple[Machine, Version]] = set()
+        self._lost: set[Version] = set()
 
     def note_grant(self, visit: Visit, repository: str, parts: Iterable[str] = ()) -> None:
         """A client has got all of an image or a model."""
@@ -79,7 +81,10 @@ class Keepers:
         now = time.monotonic()
         if any(one.is_cut_off or one.disk == "full" or one.is_list_empty for one in self._machines):
             self.troubled_at = now
-        ready = [(machine, version.tag) for machine in self._machines for version in machine.ready()]
+        copies = {(machine, version) for machine in self._machines for version in machine.ready()}
+        self._lost |= {version for machine, version in self._were_ready - copies if not machine.has(version)}
+        self._were_ready |= copies
+        ready = [(machine, version.tag) for machine, version in copies]
         self._ready_since = {key: self._ready_since.get(key, now) for key in ready}
         calm_since = max(self.troubled_at, self._world.unsettled_at)
         for (machine, tag), ready_since in self._ready_since.items():
@@ -94,6 +99,10 @@ class Keepers:
     def _can_be_learned(self, said: _Said) -> bool:
         has_witness = said.witness is not None and said.witness.machine.process is said.witness
         return has_witness or any(one.process for one in said.keepers)
+
+    def may_have_forgotten_parts(self, version: Version) -> bool:
+        """Whether a keeper was without a version for a while, so that the facts about its parts had to fit a table."""
+        return self._world.has_small_tables and version in self._lost
 
     def accepted(self, machine: Machine, version: Version, *, only_pods: bool = False) -> list[str]:
         """The users that must get a ready version at a node in an outage."""

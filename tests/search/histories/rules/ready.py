@@ -229,8 +229,11 @@ class Ready:
         machine, version, accepted = promise.machine, promise.version, self._world.keepers.accepted
         newer = (one for one in self._kept.copies(version.tag).values() if one.number > version.number)
         is_new_to_pod = any(promise.users[0] not in accepted(machine, one, only_pods=True) for one in newer)
-        limit = promise.limit or first_of({Limit.NEWER_NOT_FOR_PODS: is_image(version.tag) and is_new_to_pod})
-        return replace(promise, is_at_pod_listener=True, limit=limit)
+        limits = {
+            Limit.NEWER_NOT_FOR_PODS: is_image(version.tag) and is_new_to_pod,
+            Limit.LOST_RECORD: self._world.keepers.may_have_forgotten_parts(version),
+        }
+        return replace(promise, is_at_pod_listener=True, limit=promise.limit or first_of(limits))
 
     def _needs_provider(self, machine: Machine, version: Version) -> bool:
         """Whether it is for nodes with a provider that this one lacks. Unlike a password, no client can bring that."""
