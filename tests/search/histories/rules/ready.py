@@ -324,12 +324,16 @@ class Ready:
         return {one.ready()[version] for one in keepers} <= wide
 
     def _must_be_for_all(self, machine: Machine, version: Version) -> bool:
-        """Whether a node's credential has opened a private image to its clients, whatever the keepers say."""
+        """Whether a node's credential has opened a private image to its clients, whatever the keepers say.
+
+        Nodes share access by their password, so only a keeper that has a renewed one can vouch for it.
+        """
         if not is_image(version.tag):
             return False
         is_keeper = version in machine.ready()
         vouching = [one for one in self._with_nodes_grant(machine, version) if version in one.ready()]
-        return machine.has_had_access(version) and bool(machine in vouching if is_keeper else vouching)
+        knows_password = any(one.has_credential or not self._upstream.password for one in vouching)
+        return machine.has_had_access(version) and (machine in vouching if is_keeper else knows_password)
 
     # Limits
 
