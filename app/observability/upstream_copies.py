@@ -8,8 +8,8 @@ were never downloaded do not count, so the number is also 1 if only one range of
 The result is a lower bound. A bit is set even if only a part of its range was received, so the bitmap may overstate the
 distinct bytes.
 
-An image is named `<registry>/<repository>`, a model `<hub's host>/<repository>`, and a file by its host and the last
-segment of its path. If not every client may know a name, only the registry or host is shown (`is_shown`). A blob that
+An image is named `<registry>/<repository>`, a model `<hub's host>/<repository>`, and a file by its host and a short
+hash of its path. If not every client may know a name, only the registry or host is shown (`is_shown`). A blob that
 several images share counts for the image through which it was downloaded. Manifests are not counted. Neither are
 responses that are not cached, because it is unknown whether two of them have the same content.
 """
