@@ -256,7 +256,8 @@ def test_preparing_ends_with_a_cancelled_pull_and_begins_again_with_the_next(fle
         wait_until_given_up([follower, second], image, snapshot)
     assert hold.asked_by <= {first.host.address}
     pull(second, name)
-    wait_for_state(follower, image, "ready")
+    for machine in fleet.machines[1:4]:  # Work that is left over would change the cluster's totals in the next test.
+        wait_for_state(machine, image, "ready")
 
 
 def ask(machine: Machine, *words: str) -> str:
@@ -286,6 +287,10 @@ def test_an_operator_s_questions_after_a_rollout_and_a_restart(fleet: Fleet) -> 
         found: dict[str, Any] = json.loads(first.node.ask("/api/v1/savings").body)["totals"]
         return found
 
+    def unused_by_late(cluster: dict[str, Any]) -> int:
+        """The restart also makes nodes announce the images of earlier tests again, which others may then prepare."""
+        return next(one["unused_prepared_bytes"] for one in cluster["nodes"] if one["node"] == late.node.name)
+
     pull(first, name)
     for machine in fleet.machines[1:]:
         wait_for_state(machine, image, "ready")
@@ -308,7 +313,7 @@ def test_an_operator_s_questions_after_a_rollout_and_a_restart(fleet: Fleet) -> 
     listed = rollout()
     assert [one["bytes"]["prepared"] for one in listed["pulls"]] == [new_bytes, new_bytes, 0]
     assert totals()["delivered_bytes"] - before["delivered_bytes"] == pytest.approx(new_bytes, abs=10_000)
-    assert before["unused_prepared_bytes"] - totals()["unused_prepared_bytes"] == new_bytes
+    assert unused_by_late(before) - unused_by_late(totals()) == new_bytes
     sent = sum(fleet.registry.sent_of(str(layer)) for layer in image.layers[1:])
     assert listed["rollout"]["copies"]["registry_bytes"] == pytest.approx(sent, abs=2000)
     summary = ask(first, "pulls", "--cluster", name).splitlines()
