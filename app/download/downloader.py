@@ -163,6 +163,8 @@ class Downloader:
             if (fetch := self._fetch_of(entry, position)) is None:
                 # After a signature has expired, only a response that has begun can bring the rest.
                 is_paced = content.may_expire and not is_passive
+                # Chunks beyond the reach are not pinned, and could be evicted before the client gets to them.
+                is_paced |= _opened_chunks(content, entry, position) > cursor.reach
                 until = stop if is_passive or is_paced else min(stop, position + length)
                 fetch = self._start(content, entry, position, Demand(awaited=True, until=until, is_paced=is_paced))
                 fetch.need(index + read_ahead - 1)
@@ -394,7 +396,7 @@ class Downloader:
         return max(fetches, key=lambda fetch: (not fetch.is_stream, fetch.next, fetch.is_writing), default=None)
 
     def _start(self, content: Content, entry: Entry, index: int, demand: Demand) -> RangeFetch:
-        opened = 0 if index else _opened_chunks(content, entry)
+        opened = _opened_chunks(content, entry, index)
         demand.until = opened or self._plan(content, entry, index, demand.until, is_paced=demand.is_paced)
         demand.own_chunks = lambda: entry.bits
         demand.is_background = partial(self.cursors.is_background, content, entry)
@@ -624,9 +626,9 @@ class Downloader:
             del self._in_memory[fill.entry, fill.index]
 
 
-def _opened_chunks(content: Content, entry: Entry) -> int:
-    """Return how many whole chunks wait in the response to the access check, which the first range fetch takes over."""
-    count = content.opened_bytes
+def _opened_chunks(content: Content, entry: Entry, index: int) -> int:
+    """Return how many whole chunks a fetch from chunk `index` takes over from the response to the access check."""
+    count = 0 if index else content.opened_bytes
     return entry.meta.chunks if count == content.size else count // entry.meta.chunk_size
 
 

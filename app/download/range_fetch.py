@@ -11,7 +11,8 @@ upstream becomes a *stream*: it receives the file from its beginning, for all cl
 
 A fetch may pause between two chunks when it reaches the end of its clients' read-ahead (`cursors`). TCP then makes the
 sender wait. A *paced* fetch always pauses there. Streams are paced, and so is a client's fetch from a signed URL if the
-prefetcher is not fetching the rest of the file. Other range fetches pause there only while the cache has no room.
+prefetcher is not fetching the rest of the file, and the response to an access check that is too long for the cache's
+room. Other range fetches pause there only while the cache has no room.
 """
 
 import asyncio

@@ -6,7 +6,9 @@ import threading
 from collections.abc import AsyncIterator, Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import aclosing, asynccontextmanager
+from dataclasses import replace
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
@@ -16,6 +18,8 @@ from app.cache.open_file import DataFile
 from app.content.byte_range import ByteRange
 from app.content.digest import Digest
 from app.content.location import Location
+from app.content.names import Resolution
+from app.content.opening import Opening, OpenResponse, UnreadBody
 from app.content.source import Sink, SourceKind
 from app.download import digest_verification
 from app.download.downloader import IN_MEMORY_CHUNKS
@@ -170,6 +174,15 @@ async def test_single_response_moves_as_its_client_reads(
             await take(160)
         await core.assert_nothing_is_left_behind()
     assert received(core) == len(DATA)
+
+
+async def test_response_to_the_access_check_does_not_outrun_its_client(tmp_path: Path) -> None:
+    data, opening = DATA[: 4 * CHUNKS_MIN * CHUNK], Opening({}, reads_all=True)
+    await opening.hold(OpenResponse(None, Resolution(len(data)), Mock(UnreadBody, span=None)))
+    async with running_core(tmp_path, [InRuns(FakeSource(data))], quota=CHUNKS_MIN * CHUNK) as core:
+        async with slow_client(core, data, replace(UPSTREAM, opening=opening)) as take:
+            await take(4 * CHUNKS_MIN)
+    assert received(core) == len(data)
 
 
 @pytest.mark.parametrize("event", [take_the_room, refuse_writes])

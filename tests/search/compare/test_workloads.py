@@ -24,6 +24,7 @@ EXAMPLES = {
     "two fast clients with little room": 51,
     "a slow client of a file that is larger than the cache": 75,
     "small files and 503s beside a slow client": 144,
+    "the first response is longer than the room": 7000094,
 }
 if not CHECKS_ALLOWANCES:  # See "Known excesses" in README.md.
     EXAMPLES["the room shrinks after distant ranges were requested"] = 32
