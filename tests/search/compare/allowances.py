@@ -2,7 +2,7 @@
 
 from tests.search.compare.costs import Cost
 from tests.search.compare.machines import Result, content_bytes
-from tests.search.compare.situations import MACHINES, Situation
+from tests.search.compare.situations import Situation
 from tests.search.compare.workloads import CHUNK, File, Workload
 
 _IN_FLIGHT_CHUNKS = 3
@@ -20,10 +20,12 @@ def allowed_for_pull(situation: Situation, number: int, without: Result) -> Cost
     statuses = {*situation.broken_mirrors, *(change.status for change in changes)} if fails else set()
     has_outage = bool(statuses & {429, 500, 503})
     copies = 1 if all(server.has_ranges for server in servers) else 3  # The sockets hold all of an aborted response.
+    rejected = 2 if situation.history[number].what == "wrong size" else 0
+    copy_bytes = content_bytes(situation) * 1.03  # With headers and config.
     return Cost(
-        sent_bytes=max(direct.sent_bytes, copies * content_bytes(situation) * 1.03),  # With headers and config.
-        requests=direct.requests + hosts * (12 if is_plain else 80 if has_outage else 40 if fails else 24),
-        challenges=direct.challenges + len(servers) * (len(MACHINES) if is_plain else 20 * logins),
+        sent_bytes=max(direct.sent_bytes, copies * copy_bytes) + rejected * copy_bytes,
+        requests=direct.requests + hosts * (6 if is_plain else 48 if has_outage else 24 if fails else 8),
+        challenges=direct.challenges + len(servers) * (2 if is_plain else 20 * logins if fails else 8),
         tokens=1 if is_plain else 6 * logins,
         silence=direct.silence + (60 if 503 in statuses else 15 if fails else 8),
     )
@@ -32,7 +34,7 @@ def allowed_for_pull(situation: Situation, number: int, without: Result) -> Cost
 def allowed_for_file(workload: Workload, file: File, direct: Cost, errors: int) -> Cost:
     """For all downloads of a file, which cost `direct` without peerd. Upstream has sent the node `errors` errors."""
     clients = workload.downloads.count(file) or 1
-    probes = clients if file in workload.downloads else 8  # A node checks its list again and again.
+    probes = clients - 1 if file in workload.downloads else 8  # A node checks its list again and again.
     gives_way = workload.error in (429, 503) or file is workload.listed
     aborted = 8 * gives_way + clients * (file.kind == "no ranges")
     lost_chunks = errors if workload.error == "cut" and workload.room != "ample" else 0

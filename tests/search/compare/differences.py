@@ -227,7 +227,8 @@ def _several_hosts(one: Difference) -> bool:
         lacks_password or _is_closed(one) or one.without.traffic.failed_logins > 0
     )
     has_mirrors = one.situation.mirror is not None or bool(one.situation.broken_mirrors)
-    return one.aspect == "cause" and has_mirrors and bool(named) and (is_of_node or is_of_registry)
+    is_missing = causes(one.with_peerd.error) == {"missing"} and any(change.status == 404 for change in one.changes)
+    return one.aspect == "cause" and has_mirrors and (is_missing or (bool(named) and (is_of_node or is_of_registry)))
 
 
 def _fails_later(one: Difference) -> bool:
