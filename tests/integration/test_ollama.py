@@ -1,28 +1,20 @@
 """The real Ollama pulls models through nodes, from registries that are less complete than those for images."""
 
 import json
-import os
-import subprocess
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
-from dataclasses import dataclass
 from pathlib import Path
 
 import pytest
 
-from tests.support.commands import completed
-from tests.support.conda_programs import conda_folder
 from tests.support.fake_registry import FakeRegistry, Login
 from tests.support.made import content, digest_of
 from tests.support.nodes import PATIENT, Node, running_alone, running_nodes, wait_until_agreed
-from tests.support.oci import Part, descriptor, document
+from tests.support.oci import Part
+from tests.support.ollama import CONFIG, GGUF, Ollama, manifest_of, running_ollama
 from tests.support.origin import Origin, file
-from tests.support.ports import free_port
-from tests.support.program import listening
 
 pytestmark = pytest.mark.system
 
-GGUF = "application/vnd.ollama.image.model"
 TENSOR = "application/vnd.ollama.image.tensor"
 """Ollama has a second downloader for models with such layers."""
 
@@ -33,44 +25,13 @@ IN_TWO_RANGES = 101_000_000
 def publish(registry: FakeRegistry, repository: str, tag: str, media_type: str, size: int) -> dict[str, bytes]:
     """Publish a model; returns its blobs by digest. The manifest is served only by tag, as text, without its digest."""
     description = json.dumps({"model_format": "gguf", "model_family": repository}).encode()
-    config = Part("application/vnd.docker.container.image.v1+json", description)
+    config = Part(CONFIG, description)
     weights = Part(media_type, content(repository, size))
-    manifest = document(
-        "application/vnd.docker.distribution.manifest.v2+json",
-        config=descriptor(config.media_type, config.data),
-        layers=[descriptor(weights.media_type, weights.data)],
-    )
+    manifest = manifest_of(config, [weights])
     registry.origin.at(f"/v2/{repository}/manifests/{tag}", file(manifest, Content_Type="text/plain; charset=utf-8"))
     for blob in (config, weights):
         registry.put(repository, blob.path, blob)
     return {digest_of(blob.data): blob.data for blob in (config, weights)}
-
-
-@dataclass(frozen=True)
-class Ollama:
-    """A running `ollama serve`."""
-
-    command: list[str]
-    models: Path
-
-    def pull(self, name: str) -> subprocess.CompletedProcess[str]:
-        command = [*self.command, "pull", "--insecure", name]
-        return completed(command, timeout=120)
-
-    def has(self, blobs: dict[str, bytes]) -> bool:
-        """Whether Ollama has these bytes under their digests."""
-        return all(
-            (self.models / "blobs" / digest.replace(":", "-")).read_bytes() == data for digest, data in blobs.items()
-        )
-
-
-@contextmanager
-def running_ollama(folder: Path) -> Iterator[Ollama]:
-    port = free_port()
-    variables = [f"HOME={folder}", f"OLLAMA_HOST=127.0.0.1:{port}", "OLLAMA_NO_CLOUD=1", f"PATH={os.defpath}"]
-    command = ["env", "-i", *variables, str(conda_folder("ollama") / "ollama")]
-    with listening("ollama", [*command, "serve"], folder, port):
-        yield Ollama(command, folder / ".ollama" / "models")
 
 
 @pytest.fixture(scope="module")

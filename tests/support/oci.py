@@ -94,17 +94,27 @@ class OciImage:
         return path
 
     def publish(self, storage: Path, repository: str, tag: str) -> None:
-        """Put the image into the folder of a docker-registry (distribution, registry/storage/paths.go)."""
-        root = storage / "docker/registry/v2"
-        home = root / "repositories" / repository
-        links = {f"_layers/sha256/{digest.hex}": digest for digest in self.blobs}
-        links |= {f"_manifests/revisions/sha256/{digest.hex}": digest for digest in (self.target, self.manifest)}
-        links |= {f"_manifests/tags/{tag}/index/sha256/{self.target.hex}": self.target}
-        links |= {f"_manifests/tags/{tag}/current": self.target}
-        for digest, data in self.blobs.items():
-            _write(root / "blobs/sha256" / digest.hex[:2] / digest.hex / "data", data)
-        for place, digest in links.items():
-            _write(home / place / "link", str(digest).encode())
+        """Put the image into the folder of a docker-registry."""
+        publish_blobs(storage, repository, tag, self.blobs, [self.target, self.manifest])
+
+
+def publish_blobs(
+    storage: Path, repository: str, tag: str, blobs: Mapping[Digest, bytes], manifests: Sequence[Digest]
+) -> None:
+    """Put blobs into the folder of a docker-registry (distribution, registry/storage/paths.go).
+
+    Some of them are `manifests`, and the tag names the first of those.
+    """
+    root = storage / "docker/registry/v2"
+    home = root / "repositories" / repository
+    links = {f"_layers/sha256/{digest.hex}": digest for digest in blobs}
+    links |= {f"_manifests/revisions/sha256/{digest.hex}": digest for digest in manifests}
+    links |= {f"_manifests/tags/{tag}/index/sha256/{manifests[0].hex}": manifests[0]}
+    links |= {f"_manifests/tags/{tag}/current": manifests[0]}
+    for digest, data in blobs.items():
+        _write(root / "blobs/sha256" / digest.hex[:2] / digest.hex / "data", data)
+    for place, digest in links.items():
+        _write(home / place / "link", str(digest).encode())
 
 
 def build_image(*, seed: object = 0, layers: int = 2, layer_size: int = 20_000) -> OciImage:

@@ -5,6 +5,7 @@ By default it adds no delay, so that tests can count requests. Benchmarks give i
 """
 
 import base64
+import hashlib
 import http.client
 import json
 import re
@@ -36,9 +37,9 @@ _PIECE_BYTES = 256 << 10
 _REGISTRY_TIMEOUT_SECONDS = 60
 _SO_MAX_PACING_RATE = 47
 _CONTENT_PATH = re.compile(r"/v2/(?P<repository>.+)/(?P<kind>manifests|blobs)/(?P<reference>[^/]+)")
-_REQUEST_HEADERS = ("Accept", "Range", "If-Range", "If-Match", "If-None-Match")
-_STORE_HEADERS = ("Content-Length", "Content-Type", "Content-Range", "Accept-Ranges", "ETag")
-_REGISTRY_HEADERS = (*_STORE_HEADERS, "Docker-Content-Digest", "Docker-Distribution-Api-Version")
+_REQUEST_HEADERS = ("Accept", "Range")
+_STORE_HEADERS = ("Content-Length", "Content-Type", "Content-Range", "Accept-Ranges")
+_REGISTRY_HEADERS = (*_STORE_HEADERS, "ETag", "Docker-Content-Digest", "Docker-Distribution-Api-Version")
 _JSON = {"Content-Type": "application/json"}
 
 type Kind = Literal["token", "root", "tag", "manifest", "blob", "store", "other"]
@@ -116,6 +117,10 @@ class Relay:
     def url(self) -> str:
         """The URL that clients use in place of the registry's."""
         return self.registry.url
+
+    def need_no_token(self, repository: str) -> None:
+        """Serve this repository, and no earlier one, also to requests without a token."""
+        self.tokens[""] = _Token(ANONYMOUS, frozenset({repository}))
 
     def close_connections(self) -> None:
         """Close all connections, as servers do after some idle minutes. Tokens and redirects stay valid."""
@@ -283,7 +288,12 @@ class _TokenHandler(_DistantHandler):
 
 
 class _StoreHandler(_DistantHandler):
-    """Sends the blob of a signed URL."""
+    """Sends the blob of a signed URL. As at real stores, its `ETag` is another hash than its digest."""
+
+    @override
+    def send_head(self, status: int, headers: Mapping[str, str]) -> None:
+        etag = hashlib.md5(self.record.reference.encode(), usedforsecurity=False).hexdigest()
+        super().send_head(status, {**headers, "ETag": f'"{etag}"'})
 
     @override
     def serve(self) -> None:
