@@ -162,7 +162,7 @@ class Overlaybd:
             player.compare(self._layer)
 
 
-CLIENTS = {"docker": Docker, "ollama": Ollama, "overlaybd": Overlaybd}
+CLIENTS: dict[str, type[Docker | Ollama | Overlaybd]] = {"docker": Docker, "ollama": Ollama, "overlaybd": Overlaybd}
 
 
 def main() -> None:

@@ -179,9 +179,11 @@ async def test_single_response_moves_as_its_client_reads(
 async def test_response_to_the_access_check_does_not_outrun_its_client(tmp_path: Path) -> None:
     data, opening = DATA[: 4 * CHUNKS_MIN * CHUNK], Opening({}, reads_all=True)
     await opening.hold(OpenResponse(None, Resolution(len(data)), Mock(UnreadBody, span=None)))
-    async with running_core(tmp_path, [InRuns(FakeSource(data))], quota=CHUNKS_MIN * CHUNK) as core:
-        async with slow_client(core, data, replace(UPSTREAM, opening=opening)) as take:
-            await take(4 * CHUNKS_MIN)
+    async with (
+        running_core(tmp_path, [InRuns(FakeSource(data))], quota=CHUNKS_MIN * CHUNK) as core,
+        slow_client(core, data, replace(UPSTREAM, opening=opening)) as take,
+    ):
+        await take(4 * CHUNKS_MIN)
     assert received(core) == len(data)
 
 
