@@ -264,6 +264,12 @@ def _node_is_down(one: Difference) -> bool:
     return one.aspect == "cause" and one.pull.peerd == "restarts" and "127.5.0.1" in one.with_peerd.error
 
 
+def _saw_only_the_limit(one: Difference) -> bool:
+    """The node pauses after a 429, while containerd's own retries get further."""
+    statuses = {line.split()[-1] for line in one.with_peerd.traffic.log if line.startswith("peerd ")}
+    return one.aspect == "cause" and statuses == {"429"} and "limit" in causes(one.with_peerd.error)
+
+
 def _error_of_file(one: Difference) -> bool:
     """The response to a GET names the cause in its body."""
     is_passed_on = one.without.error[:3] in ("401", "403", "404")
@@ -298,7 +304,7 @@ INTENDED: dict[str, Callable[[Difference], bool] | None] = {
     "Pulls that fail later": _fails_later,
     "Errors of several hosts": _several_hosts,
     "Errors while peerd is down": _node_is_down,
-    "Errors that peerd does not see": None,
+    "Errors that peerd does not see": _saw_only_the_limit,
     "Errors of files": _error_of_file,
     "Files without a validator": _no_validator,
     "Files without a marked end": None,

@@ -75,7 +75,9 @@ def _copies(situation: Situation, renewals: int, *, was_pulled: bool) -> int:
         return renewals + was_pulled
     # Only a listed registry can say that two URLs, or a URL and a blob, have the same bytes.
     urls = 1 if is_listed or has_store else len({container.repository for container in situation.containers})
-    copies = urls + (was_pulled and not is_listed)
+    # Its redirect counts only if the URL names the digest, or if it has one of ECR's names, which no test registry has.
+    is_redirect_trusted = is_listed and not (has_store and situation.scheme in ("ecr", "lookalike"))
+    copies = urls + (was_pulled and not is_redirect_trusted)
     if has_store and situation.scheme == "lookalike":
         return copies + 1
     if situation.damaged_at is not None:
