@@ -16,6 +16,7 @@ from typing import Any, Self
 from app.assembly import running
 from app.cache.capacity import DiskSpace
 from app.cache.layout import Layout, read_whole
+from app.concurrency.cpu_time import CpuReading
 from app.containerd.store.inventory import ImageRecord as StoredImage
 from app.containerd.store.inventory import SourceRepository, StoredBlob
 from app.content.digest import Digest
@@ -224,6 +225,7 @@ class Machine:
         options: those that differ from the usual ones, from the next start on.
         pinned: the digests that some entries name next to their tags.
         answers_before: how many answers upstream had given when this machine took its name.
+        starved_since: since when its pods use all CPU time.
     """
 
     def __init__(
@@ -252,6 +254,7 @@ class Machine:
         self._freed_at = -math.inf
         self._cache_kib = self._largest_cache_kib = 0
         self.is_cut_off = False
+        self.starved_since: float | None = None
         self.process: Process | None = None
         self._run: asyncio.Task[None]
         self.write_password(0)
@@ -276,6 +279,11 @@ class Machine:
         entry = {kind_of(tag).replace("index", "image"): reference} | ({"copies": copies} if copies else {})
         pools = "xy" if pool == EACH_POOL else pool
         return [entry | {"nodeSelector": {"pool": one}} for one in pools] if pools else [entry]
+
+    def measured_cpu(self) -> CpuReading:
+        """A starved node gets 3 % of a core, and its event loop waits for more during 80 % of the time."""
+        seconds = 0.0 if self.starved_since is None else time.monotonic() - self.starved_since
+        return CpuReading(0.03 * seconds, 0.8 * seconds)
 
     def measured_disk(self) -> DiskSpace:
         used = self.process.node.cache.used_bytes if self.process and self.process.node else 0

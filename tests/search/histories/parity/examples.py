@@ -455,6 +455,9 @@ EXAMPLES = {
         _start("c", "bob", UNKNOWN_TAG),
         is_air_gapped=True,
     ),
+    "starved-node-leaves-layers-to-the-registry": _history(
+        _step("starve", "a"), _start("a", "alice", PRIVATE, 4), _start("b", "alice", PRIVATE, 4)
+    ),
     "file-and-model-change": _history(
         *(_step("download", ALL, None, tag) for tag in (FILE, MODEL)),
         _step("push", FILE),

@@ -186,6 +186,15 @@ class _Plots:
         tag = self._tag(RED, BLUE)
         return [self._step("start_pod_slowly", self._node(), self._member(tag), tag)]
 
+    def starvation(self) -> list[Step]:
+        """Starved nodes leave layers to the registry, which may fail or refuse them just then."""
+        person, node = self._person(tag := self._tag()), self._node()
+        starving = Step("starve", (self._rng.choice((node, ALL)),))
+        change = self._rng.choice((("outage", self._rng.choice(OUTAGES)), ("revoke", person or "eve"), ("delete", tag)))
+        pull = self._step("start_pods_around", node, person, tag, round(self._rng.uniform(0, 0.6), 2), *change)
+        before = [self._pull(person, tag)] if self._rng.random() < 0.5 else []
+        return [*before, starving, self._rng.choice((pull, self._pull(person, tag, node))), self._step("outage", None)]
+
     def disruption(self) -> list[Step]:
         """A node that is away during a denial can learn it only if the nodes that know it are not replaced."""
         node = self._node()
@@ -229,6 +238,7 @@ class _Plots:
             self.keeping: 3,
             self.download: 4,
             self.slow_pull: 1,
+            self.starvation: 5,
             self.disruption: 5,
             self.many_repositories: 2,
             self.many_passwords: 1,

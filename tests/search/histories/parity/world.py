@@ -322,6 +322,11 @@ class WorldOfParity(World):
 
     # Nodes
 
+    async def starve(self, name: str) -> None:
+        """Its pods use all CPU time from now on, so its node may leave layers to containerd."""
+        machine = self.machines[name]
+        machine.starved_since = machine.starved_since or time.monotonic()
+
     async def import_image(self, name: str, tag: str) -> None:
         """As `ctr images import` of a debug build."""
         self._local_images.append(image := image_at(tag, 0, f"import on {name}"))

@@ -113,6 +113,8 @@ class Parity:
         wanted, counts = pull.wanted, self._world.counts
         scope, what = scope_of(wanted.host, wanted.repository), f"{visit} has pulled {wanted}, and has got {got}"
         what += f" ({', '.join(pull.statuses)})"
+        if self._has_stepped_aside(pull):
+            counts["a starved node has stepped aside"] += 1
         if without.own is None and self._is_kept_and_closed(visit, pull, got, what):
             counts["a kept image has stayed public"] += 1
             return
@@ -182,12 +184,19 @@ class Parity:
         have_noticed = all(self._has_noticed(self._world.machines[one], began) for one in upstream.without_egress)
         if is_recovering or not (have_noticed and visit.is_undisturbed):
             return
-        if pull.from_registry and not self._was_refused_lately(pull, began):
+        if pull.from_registry and not (self._has_stepped_aside(pull) or self._was_refused_lately(pull, began)):
             raise Violation(12, f"{what}, but not all of it from peerd")
         if upstream.without_egress and pull.wanted.host != HOST:
             return  # That node has only found out that it cannot reach HOST.
         if (seconds := time.monotonic() - began) > PULL_SECONDS:
             raise Violation(12, f"{what}, but only after {seconds:.1f} s")
+
+    def _has_stepped_aside(self, pull: Pull) -> bool:
+        """Whether a starved node has left blobs to the registry, and nothing else."""
+        may_leave = pull.machine.starved_since is not None and not self._world.is_air_gapped
+        if not (may_leave and pull.from_node and pull.from_registry):
+            return False
+        return self._world.image_with(pull.from_node[0]).media_types.keys().isdisjoint(pull.from_registry)
 
     def _has_noticed(self, machine: Machine, before: float) -> bool:
         """Whether the node that runs on a machine without egress has lately failed to connect."""

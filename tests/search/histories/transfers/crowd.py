@@ -75,7 +75,7 @@ class Crowd:
         self.upstream_link = Link(scenario.upstream_rate)
         self.links = {name: Link(scenario.rates.get(name, FAST)) for name in self.links}
         for name in scenario.starved:
-            self.links[name].is_starved = True
+            self.machines[name].starved_since = time.monotonic()
         upstream.outage = REFUSES if scenario.is_upstream_down else None
         began, answers_before = time.monotonic(), len(upstream.answers)
         pulls = {name: asyncio.create_task(self._pull(name)) for name in scenario.pulling}

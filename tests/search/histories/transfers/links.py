@@ -10,7 +10,6 @@ from types import SimpleNamespace
 from typing import Any
 from unittest.mock import patch
 
-from app.concurrency.cpu_time import CpuReading
 from app.download.range_fetch import _RangeTransfer
 from app.swarm.policy.delays import Delays
 from app.upstream.messages import Hop, UpstreamResponse
@@ -33,7 +32,6 @@ class Link:
     def __init__(self, rate: float) -> None:
         self.rate = rate
         self.is_silent = False
-        self.is_starved = False
         self.sent = 0
         self._busy_until = 0.0
 
@@ -177,14 +175,8 @@ class _ByteConnections(RegistryClient):
 
 
 async def _wait_for_cpu() -> None:
-    if _link_of(PROCESS.get().machine).is_starved:
+    if PROCESS.get().machine.starved_since is not None:
         await asyncio.sleep(STARVED_SECONDS)
-
-
-def _read_cpu() -> CpuReading:
-    """A starved node gets 3 % of a core, and its event loop waits for more during 80 % of the time."""
-    seconds = time.monotonic() if _link_of(PROCESS.get().machine).is_starved else 0.0
-    return CpuReading(0.03 * seconds, 0.8 * seconds)
 
 
 @contextmanager
@@ -193,7 +185,6 @@ def with_links() -> Iterator[None]:
     replacements = {
         "app.swarm.client.peer_client._connect": _connect,
         "app.swarm.client.peer_client.ask": _Connection.ask,
-        "app.pull_tracker.watch.read_cpu": _read_cpu,
         "app.upstream.source.ByteConnections": _ByteConnections,
         "app.download.range_fetch._RangeTransfer._wait_for_turn": _WAIT_FOR_TURN,
         "app.download.range_fetch.threading": SimpleNamespace(Lock=threading.Lock, Event=Event),
