@@ -6,9 +6,9 @@ from unittest.mock import AsyncMock, MagicMock, patch
 import pytest
 
 from app.content.reference import parse_reference
-from app.errors import ContentError
+from app.errors import ContentError, ContentUnknown, NotCached
 from app.keep.goal import Goal, GoalProgress
-from app.keep.rules import Outage, Resolved
+from app.keep.rules import Deleted, Outage, Resolved, SeenVersion
 from app.keep.sync import Syncer
 
 
@@ -48,3 +48,19 @@ async def test_attempt_succeeds_only_once_its_copy_is_saved(*, has_room: bool) -
     failure = nullcontext() if has_room else pytest.raises(ContentError, match="cannot save")
     with patch("app.keep.sync.content_of", return_value=content), failure:
         await Syncer(context).fetch(GoalProgress(Goal(parse_reference("reg.test/app:v1"))))
+
+
+@pytest.mark.parametrize(("kept_elsewhere", "reported"), [("new", NotCached), ("old", ContentUnknown)])
+async def test_missing_part_is_copied_only_for_the_same_version(kept_elsewhere: str, reported: type) -> None:
+    """The copy then finds no room, which the operator can mend, unlike the 404."""
+    content, context = AsyncMock(kept_copy=None), MagicMock()
+    content.ask.return_value = Resolved(SeenVersion("new", 1.0))
+    content.deleted_by.return_value = Deleted(SeenVersion(kept_elsewhere, 1.0))
+    context.versions.list.kept_copies.hash = AsyncMock()
+    syncer = Syncer(context)
+    with (
+        patch("app.keep.sync.content_of", return_value=content),
+        patch.object(syncer, "_download", side_effect=[ContentUnknown("404"), NotCached("no room")]),
+        pytest.raises(reported),
+    ):
+        await syncer.fetch(GoalProgress(Goal(parse_reference("reg.test/app:v1"))))
