@@ -67,8 +67,8 @@ class Ready:
         self._kept = world.kept
         self._named: set[tuple[Machine, Version, str | None]] = set()
         """With the digest in the entry, because an edit of that makes it another entry."""
-        self._checked: set[tuple[Machine, str]] = set()
-        """The entries that a keeper has checked while upstream was up, with or without success."""
+        self._checked_at: dict[tuple[Machine, str], float] = {}
+        """When a keeper last had an entry ready while upstream was up. Only then can it recognize a deletion."""
         self._has_nodes_grant: dict[tuple[Machine, Version], bool] = {}
         """Whether a keeper was accepted with the credential of the nodes, or could learn from one that was."""
         self._late_denial_at: float | None = None
@@ -94,8 +94,8 @@ class Ready:
         self._named &= {_as_listed(one, version) for one in self._machines for version in one.ready()}
         for machine in self._machines:
             if not self._is_unchecked:
-                ends = ("ready",) if machine.is_short_of_room else ("ready", "failed")
-                self._checked |= {(machine, one.id) for one in machine.reports() if one.state in ends}
+                ready = (one.id for one in machine.reports() if one.state == "ready")
+                self._checked_at |= {(machine, one): time.monotonic() for one in ready}
             for version, client_group in machine.ready().items():
                 self._check_client_group(machine, version, client_group)
                 if self._is_named_now(machine, version):
@@ -140,14 +140,14 @@ class Ready:
         return first_of({Limit.REFUSED_PART: has_404 and not is_known and is_any_gone and self._is_unchecked})
 
     def _limit_of_first_check(self, machine: Machine, version: Version) -> Limit | None:
-        """A node has got a 404, and the outage has begun before its keeper's first check could show a deletion."""
+        """A node has got a 404, and the outage has begun before a keeper with a copy could show it to be a deletion."""
         answers = self._upstream.answers_to(None, version.repository, since=machine.answers_before)
-        has_404 = any(
-            (one.node, one.status) == (machine.name, 404) and one.reference in version.parts for one in answers
-        )
+        own_404s = (one for one in answers if (one.node, one.status) == (machine.name, 404))
         keepers = [machine] if version in machine.ready() else self._machines
-        checks = {(keeper, one.id) for one in self._reports(machine, version) for keeper in keepers}
-        return first_of({Limit.REFUSED_PART: has_404 and self._is_unchecked and self._checked.isdisjoint(checks)})
+        checks = ((keeper, one.id) for one in self._reports(machine, version) for keeper in keepers)
+        checked_at = max((self._checked_at.get(one, -math.inf) for one in checks), default=-math.inf)
+        is_unjudged = any(one.reference in version.parts and one.at > checked_at for one in own_404s)
+        return first_of({Limit.REFUSED_PART: is_unjudged and self._is_unchecked})
 
     def _limit_of_knowledge(self, version: Version) -> Limit | None:
         """An outage can end between the anonymous request for a part and the next one, which may use a credential."""
