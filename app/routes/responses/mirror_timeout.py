@@ -32,6 +32,8 @@ The first peer is asked who may read the content. The second decides which node 
 the third downloads it.
 """
 
+_TIMER_SECONDS_MIN = 0.001
+
 
 @dataclass(frozen=True, slots=True)
 class MirrorTimeout:
@@ -118,7 +120,8 @@ class _Checks:
         deadline = self._seen_at + self._timeout.extended_seconds()
         if self._timeout.wants_repetition():
             deadline = self._began + HEADERS_SECONDS - self._timeout.late_seconds()
-        if (left := deadline - now) > 0:
+        # The deadline recedes while the delays of peers fall, so ever shorter timers might never reach it.
+        if (left := deadline - now) > _TIMER_SECONDS_MIN:
             self._timer = self._loop.call_later(min(left, self._timeout.seconds / 10), self._check)
         else:
             self._limit.reschedule(now)
