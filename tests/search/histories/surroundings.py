@@ -85,11 +85,18 @@ async def serve(
             await reply.add(message.get("body", b""))
 
     responding = process.start(app(scope, receive, send))
+    responding.add_done_callback(_ignore_break)
     await asyncio.wait([responding])
     if responding.cancelled() or isinstance(responding.exception(), BodyBrokenOff):
         raise ConnectionResetError
     responding.result()
     return reply
+
+
+def _ignore_break(responding: asyncio.Task[None]) -> None:
+    """A response may break off after its client has left. A real listener logs that as no defect."""
+    if not responding.cancelled() and (error := responding.exception()) and not isinstance(error, BodyBrokenOff):
+        logging.getLogger(__name__).error("a response has failed", exc_info=error)
 
 
 class _Response:

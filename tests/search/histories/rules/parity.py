@@ -59,6 +59,13 @@ class _Started:
     image: Version
     answers: int
     at: float
+    left: frozenset[str]
+
+    @property
+    def has_proof(self) -> bool:
+        """Only labels prove the blobs that a starved node has `left` to containerd, and only for one repository."""
+        images = (image for image, _ in self.machine.containerd.stored.values())
+        return all(one.scope == self.image.scope or self.left.isdisjoint(one.parts) for one in images)
 
 
 class Parity:
@@ -127,7 +134,8 @@ class Parity:
             self._world.excuse(violation, self._limit_of_hidden(visit, pull, got))
         elif got is not None:
             self._check_service(visit, pull, began, what)
-            self._started.append(_Started(visit.machine, visit.user, got, visit.answers, time.monotonic()))
+            left = frozenset(pull.from_registry if self._has_stepped_aside(pull) else ())
+            self._started.append(_Started(visit.machine, visit.user, got, visit.answers, time.monotonic(), left))
             own = (one for one in self._upstream.answers[visit.answers :] if one.node == visit.machine.name)
             self._heard |= {one for one in own if (one.status, one.reference) == (200, got.id)}
         else:
@@ -296,6 +304,7 @@ class Parity:
             one.image
             for one in self._started
             if one.user == visit.user and self._is_still_there(one) and self._is_named_by(one.image, pull, began)
+            if one.has_proof
         ]
 
     def _is_named_by(self, image: Version, pull: Pull, began: float) -> bool:
