@@ -166,6 +166,17 @@ def test_kept_file_is_shared_with_default_headers(origin: Origin, tmp_path: Path
         assert [body(node, url, headers) for headers in (JAVA, {"Accept": "application/xml"})] == [b"kept"] * 2
 
 
+def test_maintenance_page_for_one_of_both_requests_is_no_variant_of_a_kept_file(origin: Origin, tmp_path: Path) -> None:
+    page = file(b"<html>", ETag='"page"', Content_Type="text/html")
+    url = origin.at("/flapping", with_header("accept-language", page, version(1)))
+    (keep := tmp_path / "keep.json").write_text(json.dumps({"keep": [{"url": url}]}))
+    with local_node(tmp_path, *NOW, "--keep-file", str(keep)) as node:
+        wait_until(lambda: is_ready(node), "keeping")
+        assert body(node, url, NODE_JS) == b"<html>"
+        origin.at("/flapping", DOWN)
+        assert body(node, url, NODE_JS) == b"v1"
+
+
 ALICE, BOB = ({"Authorization": f"Bearer {name}"} for name in ("alice", "bob"))
 
 

@@ -63,10 +63,12 @@ class PlainAccess:
         stored: returns the version that the plain request would get in an outage. That version is used for the
             comparison if upstream does not respond to the plain request.
         note_refusal: records that upstream has refused the plain request. The file may have been public before.
+        is_page: returns whether a version is HTML in place of a kept file of another type.
     """
 
     stored: Callable[[], Awaitable[Resolution | None]]
     note_refusal: Callable[[PeerdError], Awaitable[object]]
+    is_page: Callable[[Resolution], Awaitable[bool]]
 
 
 @dataclass(frozen=True, slots=True)
@@ -111,7 +113,8 @@ class Variants:
             await self._note_alike(location, found.version, reuse)
             return None
         version = by_cache_control(replace(location, is_kept=False), found.version)  # Only the plain file is kept.
-        await self.store(location, version)
+        if not await access.is_page(version):  # Maintenance may have ended between the two requests.
+            await self.store(location, version)
         return version
 
     async def store(self, location: FileAtUrl, version: Resolution) -> None:

@@ -277,6 +277,7 @@ class FileLookup(UpstreamLookup[ResolvedFile]):
             access = PlainAccess(
                 stored=partial(self._readable, identity.plain),
                 note_refusal=partial(self._authorizer.refusals.heed, self._request, self, identity.plain),
+                is_page=partial(self._is_page, asked),
             )
             resolution = await self._variants.version_of(asked, reuse, access)
             if resolution is not None and await self._is_page_for_all(asked, resolution, reuse):
