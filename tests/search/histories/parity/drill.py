@@ -71,7 +71,15 @@ class Drill:
                 }
             )
             message = f"a drill has called {wanted} safe for {user}, but it fails in the outage {self._outage!r}"
-            world.excuse(Violation(13, message), limit if has_imports else None)
+            limit = (limit if has_imports else None) or first_of({Limit.REFUSED_PART: self._was_blocked_here(wanted)})
+            world.excuse(Violation(13, message), limit)
+
+    def _was_blocked_here(self, wanted: Wanted) -> bool:
+        """Whether the spare has got a 412 for an image as its keeper. A new node would not have that refusal."""
+        upstream, spare = self._world.upstream, self._spare
+        answers = upstream.answers[spare.answers_before :]
+        blocked = {one.reference for one in answers if (one.node, one.status) == (spare.name, 412)}
+        return wanted.reference in blocked or any(one.id in blocked for one in upstream.pushed.get(wanted.tag, ()))
 
     def _running(self, wanted: Wanted) -> list[str]:
         stored = (one.containerd.stored.get(wanted.tag) for one in self._others)
