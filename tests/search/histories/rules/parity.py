@@ -345,16 +345,18 @@ class Parity:
             scope, digest
         ):
             return
-        is_in_outage = is_in_outage or self._has_no_verdict(visit) or self._is_kept_part(visit, scope, digest)
-        if not is_in_outage:
-            undenied = [one for one in users if not self._has_seen_denied(node, one, scope, began - REPEAT_SECONDS)]
+        if not (is_in_outage or upstream.outage_for(node) or self._is_kept_part(visit, scope, digest)):
+            # A locked account gets no verdict, but the registry is still up for the node's other identities.
+            judged = users - {visit.user} if upstream.is_locked(visit.user) else users
+            undenied = [one for one in judged if not self._has_seen_denied(node, one, scope, began - REPEAT_SECONDS)]
             states = self._states_since(began - VERDICT_SECONDS - REPEAT_SECONDS)
             fresh = [(state, state.rights_of(one, scope)) for state in states for one in undenied]
             # A fresh verdict, like the registry's own token, also covers what was pushed since.
             if any(one.gives_with(rights, digest) for state, rights in fresh for one in (state, upstream)):
                 return
-            limit = self._limit_of_reuse(node, began) or self._limit_of_deletion(digest, [one for _, one in fresh])
-            self._world.excuse(Violation(10, f"{got}, which the registry refuses"), limit)
+            if judged == users:
+                limit = self._limit_of_reuse(node, began) or self._limit_of_deletion(digest, [one for _, one in fresh])
+                self._world.excuse(Violation(10, f"{got}, which the registry refuses"), limit)
         if not self._is_imported(visit, scope, digest):
             self._check_by_verdicts(visit, users, scope, digest, began, got)
 
