@@ -425,6 +425,11 @@ def _noted_hash(text: str) -> int:
     return key_hash(text)
 
 
+def all_layers_large() -> AbstractContextManager[object]:
+    """Let a starved node leave even the tiny layers of a history to containerd."""
+    return patch("app.step_aside.BYTES_MIN", 1)
+
+
 def few_asked() -> AbstractContextManager[None]:
     """Let a few nodes be too many to ask them all, as in a real cluster."""
     return _constants_set("ASKED_MAX", SMALL_ASKED_MAX)
@@ -500,7 +505,6 @@ def replaced_surroundings() -> Iterator[None]:
         "app.content.manifest_document.Platform.here": lambda: Platform("linux", PROCESS.get().machine.architecture),
         "app.keep.kept_copies.write_whole": _save_kept_copies,
         "app.pull_tracker.watch.read_cpu": lambda: Machine.measured_cpu(PROCESS.get().machine),
-        "app.step_aside.BYTES_MIN": 1,
         "pathlib.Path.write_text": _unless_full(Path.write_text),
         "pathlib.Path.open": _open_unless_full,
         "os.pwrite": _unless_full(os.pwrite),

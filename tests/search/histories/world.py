@@ -30,6 +30,7 @@ from tests.search.histories.rules.ready import Ready
 from tests.search.histories.rules.violations import Violation
 from tests.search.histories.surroundings import (
     Gossip,
+    all_layers_large,
     erase_grants,
     erase_tables,
     false_matches,
@@ -522,7 +523,7 @@ def played(history: History, world: type[World], folder: Path, counts: Counts) -
             logged_defects() as defects,
             small_tables() if history.has_small_tables else nullcontext(),
             few_asked() if history.asks_few else nullcontext(),
-            nullcontext() if history.is_about_parity else noted_late_denials(),
+            all_layers_large() if history.is_about_parity else noted_late_denials(),
             asyncio.Runner(loop_factory=Loop) as runner,
         ):
             runner.run(play())
