@@ -16,6 +16,7 @@ from bench.busy_node import request_in
 BENCHMARK = ["timeit", "-n1", "-r1", "-s", "import os, time; print(os.getpid(), flush=True)", "time.sleep(60)"]
 
 
+@pytest.mark.system  # After an interrupt, `Popen` waits a quarter of a second in real time.
 def test_interrupt_ends_benchmarks() -> None:
     program = f"from bench.__main__ import run; run({BENCHMARK})"
     with subprocess.Popen([sys.executable, "-c", program], stdout=subprocess.PIPE, stderr=subprocess.PIPE) as process:
