@@ -5,6 +5,9 @@ Such a program waits for each read, and typically needs only a tenth of its laye
 32 KiB *fragments* that it read there, and those are fetched ahead of the program, in the same order. Blocks and
 fragments stay in memory (`app.cache.fragments`) while the prefetcher completes the chunks.
 
+If upstream is far away, further blocks would cost more than the whole chunk. A miss then fetches the chunk for later
+reads, and waits only for its own fragments, which it requests at the same time.
+
 Fragments only shorten the wait. If anything fails here, the reader fetches the whole chunk, and reports the errors of
 that fetch.
 """
@@ -143,6 +146,10 @@ class _Blob:
     def is_far(self) -> bool:
         return self.source is SourceKind.UPSTREAM and self.distance.is_far
 
+    @property
+    def has_spare_link(self) -> bool:
+        return self.is_far and self.distance.has_spare_link
+
     def chunk_of(self, position: int) -> int:
         return position // self.entry.meta.chunk_size
 
@@ -185,15 +192,18 @@ class RandomReads:
         if blob is not None and not blob.fragments.is_coming(span):
             # For more than half of a chunk, blocks would save less than their requests cost.
             is_small = 2 * len(span) <= entry.meta.chunk_size
-            if is_small and not blob.is_far and self._may_fetch(blob, span.start):
-                self._start_blocks(blob, content, span)
+            if is_small and self._may_fetch(blob, span.start):
+                if blob.is_far:
+                    self._start_fragments(blob, content, span)
+                    self._start_chunk(blob, content, entry, index)
+                else:
+                    self._start_blocks(blob, content, span)
         if blob is not None and blob.fragments.is_coming(span):
-            with self._pause.miss():
+            with self._pause.miss(is_far=blob.has_spare_link):
                 await blob.fragments.arrival(span)
             return blob.fragments.read(span)
         if not self._downloader.pending(entry) >> index & 1:
-            fill = self._downloader.join(content, entry, index)
-            self._tasks.create_task(self._watch(blob, fill), name=f"miss in {content.key}")
+            self._start_chunk(blob, content, entry, index)
         return None
 
     def _begin(self, content: Content, entry: Entry) -> _Blob | None:
@@ -223,10 +233,14 @@ class RandomReads:
 
     # Misses
 
+    def _start_chunk(self, blob: _Blob | None, content: Content, entry: Entry, index: int) -> None:
+        fill = self._downloader.join(content, entry, index)
+        self._tasks.create_task(self._watch(blob, fill), name=f"miss in {content.key}")
+
     async def _watch(self, blob: _Blob | None, fill: Fill) -> None:
         """Pause prefetching while a cache miss fetches a whole chunk, and record the fetch's duration in `Distance`."""
         began = time.monotonic()
-        with self._pause.miss(is_far=blob is not None and blob.is_far and blob.distance.has_spare_link):
+        with self._pause.miss(is_far=blob is not None and blob.has_spare_link):
             await fill.ended()
         if blob is not None and fill.done and fill.is_cached:
             blob.source = fill.kind
@@ -237,9 +251,22 @@ class RandomReads:
         for number in span.chunks(BLOCK_BYTES):
             block = chunk_range(number, content.size, BLOCK_BYTES)
             if not blob.fragments.is_coming(ByteRange(max(block.start, span.start), min(block.stop, span.stop))):
-                fetch = _BlockFetch(self._downloader, blob, content, block)
-                fetch.task = self._tasks.create_task(fetch.run_quietly(), name=f"block of {content.key}")
-                blob.fragments.expect(block.chunks(FRAGMENT_BYTES), fetch.task)
+                self._start_block(blob, content, block)
+
+    def _start_fragments(self, blob: _Blob, content: Content, span: ByteRange) -> None:
+        """Request the fragments of a read beside its whole chunk, which a distant upstream takes longer to send.
+
+        Upstream sends these bytes twice, so they are limited to the size of a block.
+        """
+        fragments = span.chunks(FRAGMENT_BYTES)
+        block = ByteRange(fragments.start * FRAGMENT_BYTES, min(fragments.stop * FRAGMENT_BYTES, content.size))
+        if len(block) <= BLOCK_BYTES:
+            self._start_block(blob, content, block)
+
+    def _start_block(self, blob: _Blob, content: Content, block: ByteRange) -> None:
+        fetch = _BlockFetch(self._downloader, blob, content, block)
+        fetch.task = self._tasks.create_task(fetch.run_quietly(), name=f"block of {content.key}")
+        blob.fragments.expect(block.chunks(FRAGMENT_BYTES), fetch.task)
 
     # Following a peer's access trace
 

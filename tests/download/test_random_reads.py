@@ -111,7 +111,30 @@ async def test_slow_blocks_show_a_distant_upstream_only_on_a_free_link(
         for index in (1, 3, 5):
             await read(core, content, index * CHUNK, 10)
         arrives.set()
-    assert spans(upstream)[-1] == (5 * CHUNK, next_miss)
+        await core.downloader.at_rest(entry)
+    assert max(spans(upstream)) == (5 * CHUNK, next_miss)
+
+
+async def test_read_from_a_distant_upstream_does_not_wait_for_its_chunk(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(Distance, "is_far", True)
+    is_requested, arrives = threading.Event(), threading.Event()
+
+    def holds_chunks(behaviour: Behaviour, data: bytes, span: ByteRange, sink: Sink) -> None:
+        if len(span) > BLOCK_BYTES:
+            is_requested.set()
+            hold_until(arrives)
+        hold_until(is_requested)
+        sends(behaviour, data, span, sink)
+
+    upstream = FakeSource(DATA, [Behaviour(holds_chunks)])
+    async with node(tmp_path, upstream) as core:
+        content, _ = core.content(DATA)
+        await read(core, content, CHUNK - 50, 10)
+        arrives.set()
+        await read(core, content, 5, 10)
+    assert sorted(spans(upstream)) == [(0, CHUNK), (CHUNK - FRAGMENT_BYTES, FRAGMENT_BYTES)]
 
 
 async def test_wrong_block_of_a_peer_reaches_no_client(tmp_path: Path) -> None:
