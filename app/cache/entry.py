@@ -213,6 +213,11 @@ class Entry:
         return bool(self.readers or self._pins)
 
     @property
+    def is_begun(self) -> bool:
+        """Whether the entry has any bytes, or is in use. Otherwise it may be left from a request that has failed."""
+        return bool(self.present or self.fragments or self.is_in_use)
+
+    @property
     def is_known(self) -> bool:
         """Whether the checksums of all chunks are known, as they are after digest verification."""
         return self.table.known_count == self.meta.chunks

@@ -165,7 +165,7 @@ class BlobFinder:
             entry = self.cache.get(key)
             if entry is not None and entry.is_deleted():
                 self.cache.forget(entry)
-            elif entry is not None and key == keys[-1] and not (entry.present or entry.is_in_use):
+            elif entry is not None and key == keys[-1] and not entry.is_begun:
                 # No bytes confirm this entry's size, which may come from a wrong manifest in another repository.
                 continue
             elif entry is not None and not (entry.meta.kind == "manifest" and isinstance(location, BlobInRegistry)):

@@ -203,7 +203,7 @@ class FileKeys:
     def is_here(self, key: ContentKey) -> bool:
         """Return whether this node has any bytes under `key`, or is fetching them."""
         entry = self._cache.get(key)
-        return entry is not None and bool(entry.present or entry.fragments or entry.is_in_use)
+        return entry is not None and entry.is_begun
 
     def is_whole_here(self, key: ContentKey) -> bool:
         """Return whether this node has all bytes of the content under `key`."""

@@ -226,7 +226,7 @@ class BlobLookup(ByDigest[Location, Stat, Found]):
         finder, host = self._context.blob_finder, self.location.host
         await finder.openings.follow(self.location, self._question)
         find = partial(finder.find, self.location, reported=version.details)
-        if finder.cache.get(ContentKey.apart(self._digest, host)) is not None:
+        if (apart := finder.cache.get(ContentKey.apart(self._digest, host))) is not None and apart.is_begun:
             return _unproven(await find(apart=host))
         facts = self._context.authorizer.facts
         origin = await facts.origin(self._question)
