@@ -14,7 +14,7 @@ from app.access.rules.facts import PASSWORDS_MAX, PRINCIPALS_MAX
 from app.access.rules.policy import Mode
 from app.content.key import ContentKey
 from app.content.requester import Requester
-from app.errors import ContentUnknown, Unobtainable, UpstreamDenied, UpstreamUnavailable
+from app.errors import ContentUnknown, Unobtainable, UpstreamDenied, UpstreamDown, UpstreamUnavailable
 from app.resolver.fingerprints import Fingerprints
 from app.upstream.auth.token import THIS_PROCESS
 from tests.access.authorizers import (
@@ -391,3 +391,13 @@ async def test_copy_of_public_content_stays_public_without_its_source(authorizer
     await source.stop()
     authorizers.begin_outage()
     assert await node.admits(LAYER)
+
+
+async def test_failed_check_of_a_public_layer_is_not_repeated(authorizers: Authorizers) -> None:
+    node, registry = authorizers.node(), authorizers.registry
+    registry.sizes = {ANONYMOUS: SIZE}
+    assert await node.admits(MANIFEST)
+    registry.failure = UpstreamDown("503")
+    registry.asked.clear()
+    assert not await node.admits(LAYER)
+    assert registry.asked == [ANONYMOUS]

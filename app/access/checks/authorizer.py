@@ -27,6 +27,7 @@ from app.access.rules.facts import DENYING, PUBLIC, SOME_CREDENTIAL, UNDATED, co
 from app.access.rules.policy import AccessPolicy
 from app.content.location import Attempt, BlobInRegistry, FileAtUrl, Login, ManifestInRegistry
 from app.content.names import Name
+from app.content.pull_token import PullToken
 from app.errors import (
     ContentUnknown,
     LoginWanted,
@@ -85,6 +86,8 @@ class Authorizer:
             UpstreamError, SourceLied: upstream gave no usable response, and there is no fallback for this client.
             PeerdError: the errors of `UpstreamLookup.true_size`.
         """
+        if self._has_failed_to_log_in(request):
+            request = replace(request, identities=[request.client])
         # This comes before the node credential, which may run a credential helper.
         if version := await self._known(request, lookup, dict.fromkeys((request.client, ANONYMOUS))):
             return version
@@ -101,6 +104,15 @@ class Authorizer:
         )
         ask, find_fallback = partial(self.ask, request, lookup), partial(self.fallbacks.find, request, lookup)
         return await self.outages.result_or_fallback(waiter, location, ask, find_fallback)
+
+    def _has_failed_to_log_in(self, request: AccessRequest[Any]) -> bool:
+        """Return whether the request belongs to a pull of containerd whose login was denied.
+
+        containerd 1.6 then requests the manifest as a blob. If it got that anonymously, it would report an unexpected
+        media type, and not the failed login.
+        """
+        is_in_pull = PullToken.of(request.client.secret) is not None
+        return is_in_pull and self.check_cache.repeated_denial(request, request.client, self.ttl_seconds) is not None
 
     async def most_promising[T](self, request: AccessRequest[T], lookup: UpstreamLookup[T]) -> Identity:
         """Return the identity for a download without an access check: one that was allowed, or at least not denied."""
@@ -233,14 +245,17 @@ class Authorizer:
         await lookup.expect_download()
         fresh = [one for one in request.identities if not request.begins_pull and self._is_fresh(request, one)]
         fresh.sort(key=lambda one: one == ANONYMOUS)  # A pull with a secret downloads with that secret.
+        errors: dict[Identity, PeerdError] = {}
         if fresh and not isinstance(request.location, ManifestInRegistry):  # No verdict covers another manifest.
-            await self.learn(request, lookup, None if fresh == [ANONYMOUS] else ANONYMOUS_SECONDS)
+            failure = await self.learn(request, lookup, None if fresh == [ANONYMOUS] else ANONYMOUS_SECONDS)
             if (version := await self._known(request, lookup, fresh, "peer")) is not None:
                 return version
-        identities = list(request.identities)
+            if fresh == [ANONYMOUS] and isinstance(failure, UpstreamDown):  # This request has had its retries.
+                errors[ANONYMOUS] = failure
+        identities = [one for one in request.identities if one not in errors]
         if fresh or not self._asks_anonymously_first(request):
             identities.sort(key=lambda one: (one not in fresh, one == ANONYMOUS))
-        return await self._ask_in_turn(request, lookup, identities)
+        return await self._ask_in_turn(request, lookup, identities, errors)
 
     def _asks_anonymously_first(self, request: AccessRequest[Any]) -> bool:
         """Return whether the repository may be public, or asking costs nothing.
@@ -252,9 +267,12 @@ class Authorizer:
         return self.policy.asks_anonymously_first and (is_free or not known.denies(PUBLIC))
 
     async def _ask_in_turn[T](
-        self, request: AccessRequest[T], lookup: UpstreamLookup[T], identities: list[Identity]
+        self,
+        request: AccessRequest[T],
+        lookup: UpstreamLookup[T],
+        identities: list[Identity],
+        errors: dict[Identity, PeerdError],
     ) -> ContentVersion[T]:
-        errors: dict[Identity, PeerdError] = {}
         too_late = self.check_cache.clock() + MANIFEST_SECONDS
         for identity in identities:
             is_down = request.is_in_registry and any(isinstance(one, UpstreamDown) for one in errors.values())

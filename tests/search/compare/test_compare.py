@@ -26,8 +26,10 @@ EXAMPLES = {
     "wrong password after the right one": 41,
     "all hosts fail": 45,
     "manifest with a wrong size": 52,
+    "layer from a peer, after a wrong size at an unlisted registry": 709421214,
     "mirror with a patched image": 144,
     "wrong password for a digest": 1463,
+    "wrong password for the digest of a public image": 709421463,
 }
 SEEDS = chosen_seeds() or sorted({*EXAMPLES.values(), *SOAK_SEEDS})
 PROGRAM = os.environ.get("PEERD_COMPARE_PROGRAM")
