@@ -188,6 +188,13 @@ def _failed_logins(one: Difference) -> bool:
     return one.aspect == "logins" and one.with_peerd.traffic.failed_logins <= hosts * tries
 
 
+def _public_mirror(one: Difference) -> bool:
+    """containerd has asked the mirror too, and only its failed login has kept it from the mirror's store."""
+    further = one.with_peerd.traffic.hosts - one.without.traffic.hosts
+    has_failed = one.pull.password == "wrong" and "mirror-auth" in one.without.traffic.hosts
+    return one.aspect == "hosts" and has_failed and further == {"mirror-store"} and not one.servers[0].is_private
+
+
 def _configured_password(one: Difference) -> bool:
     reads_denied = one.aspect == "cause" and "denied" in causes(one.with_peerd.error)
     return one.situation.has_configured_password and (one.aspect == "sharing" or reads_denied)
@@ -299,6 +306,7 @@ INTENDED: dict[str, Callable[[Difference], bool] | None] = {
     "Replicas that pull at once": None,
     "Requests after a pull": None,
     "Failed logins": _failed_logins,
+    "A public mirror that rejects a password": _public_mirror,
     "Passwords in containerd's configuration": _configured_password,
     "Mirrors that prevent sharing": _stops_at_mirror,
     "Pulls that fail later": _fails_later,
