@@ -1,7 +1,6 @@
 """Requests blobs, manifests and lists from OCI registries (distribution-spec, "Pull" and "Content Discovery").
 
-This module also decides which hosts are asked for a registry. A request is sent with the one identity that its location
-has: the client's credential, the node credential (`as_node`), or none. `app.access` chooses that identity.
+The registry's mirrors are asked first, in containerd's order. `host_client` sends the request to each host.
 """
 
 import contextlib
@@ -10,7 +9,6 @@ import re
 from collections.abc import Awaitable, Container, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
-from urllib.parse import urlencode, urlsplit
 
 from app import docker_hub
 from app.concurrency.reloading import Reloading
@@ -18,14 +16,12 @@ from app.content.digest import Digest
 from app.content.json_text import parsed
 from app.content.location import Attempt, BlobInRegistry, InRegistry, ListInRegistry, Login, ManifestInRegistry
 from app.content.manifest_document import (
-    ACCEPT,
     DOCUMENT_SIZE_MAX,
     DOCUMENT_TYPES,
     NotAnImage,
     manifest_type,
     plain_type,
 )
-from app.content.opening import FIRST_BYTE
 from app.content.pull_token import PullToken
 from app.content.requester import Requester
 from app.content.source import ManifestStat
@@ -33,7 +29,6 @@ from app.errors import (
     ContentUnknown,
     LoginDenied,
     LoginWanted,
-    NodeNotLoggedIn,
     PeerdError,
     SourceLied,
     UpstreamBlocked,
@@ -45,24 +40,21 @@ from app.errors import (
     anew,
 )
 from app.settings.registry_hosts import RegistryHost, RegistryHosts
-from app.upstream.api_root import ApiLikelihood, ApiRoots, api_roots
 from app.upstream.auth.challenge import challenges
-from app.upstream.auth.credentials import Credential
-from app.upstream.auth.providers import Provided, Providers
-from app.upstream.auth.token import LogIns, LoginScope, Tokens, is_own_secret, token_server
-from app.upstream.config import RegistryNames, is_host_of, normal_registry, normal_repository
-from app.upstream.firewalls import is_blocked, is_unrouted
-from app.upstream.messages import Hop, Send, UpstreamResponse, blocked_text, failure, failure_text, sending
+from app.upstream.auth.providers import Providers
+from app.upstream.auth.token import LoginScope, Tokens, is_own_secret
+from app.upstream.config import RegistryNames, normal_registry, normal_repository
+from app.upstream.firewalls import is_unrouted
+from app.upstream.host_client import ACCEPT_MANIFESTS, HostClient, image_names, login_of, with_login
+from app.upstream.messages import Hop, Send, UpstreamResponse, failure, failure_text, sending
 from app.upstream.policy.guard import Guard
 from app.upstream.policy.url import RegistryAt, UpstreamUrl
-from app.upstream.redirects import ask
 from app.upstream.retry import RetryBudget, RetryPolicy
 from app.upstream.transport.async_client import ControlClient
 from app.upstream.transport.body import content_length, refuse_encoded
 
 log = logging.getLogger(__name__)
 
-_ACCEPT_MANIFESTS = {"Accept": f"{ACCEPT}, */*;q=0.1"}
 _DIGEST = "Docker-Content-Digest"
 _ACCEPT_LISTS = {"Accept": "application/vnd.oci.image.index.v1+json, application/json, */*;q=0.1"}
 _NEXT_QUERY = re.compile(r'<[^>?]*\?([!-=?-~]*)>[^<]*;\s*rel\s*=\s*"?next\b', re.IGNORECASE)  # RFC 8288
@@ -109,7 +101,9 @@ class Registries:
     _retries: RetryPolicy
 
     def __post_init__(self) -> None:
-        self._api_roots = ApiRoots(self._retries.clock)
+        self._one_host = HostClient(
+            self._names, self._read_hosts, self._guard, self._tokens, self._providers, self._client, self._retries
+        )
         self._records = self._retries.hosts
         self._with_unused_login: set[RegistryHosts] = set()
 
@@ -137,7 +131,7 @@ class Registries:
             return None
         urls = await self.urls(location)
         secrets = await self._static_secrets(location, urls)
-        if providers := {one for url in urls for one in self._providers.identities(_image_names(location, url))}:
+        if providers := {one for url in urls for one in self._providers.identities(image_names(location, url))}:
             secrets = [*sorted(providers), *filter(is_own_secret, secrets)]
         return " ".join(secrets) or None
 
@@ -149,7 +143,7 @@ class Registries:
         urls = await self.urls(location)
         if any(map(is_own_secret, await self._static_secrets(location, urls))):
             return True
-        provided = (self._providers.cached(_image_names(location, url)) for url in urls)
+        provided = (self._providers.cached(image_names(location, url)) for url in urls)
         return any(one.credentials and one.are_current for one in provided)
 
     async def awaits_provider(self, location: InRegistry) -> bool:
@@ -157,7 +151,7 @@ class Registries:
 
         Raises the errors of `urls`.
         """
-        provided = [self._providers.cached(_image_names(location, url)) for url in await self.urls(location)]
+        provided = [self._providers.cached(image_names(location, url)) for url in await self.urls(location)]
         return not all(one.are_current for one in provided)
 
     async def note_login_needed(self, location: InRegistry) -> None:
@@ -167,7 +161,7 @@ class Registries:
         automatically. Raises the errors of `urls`.
         """
         for url in await self.urls(location):
-            self._providers.note_needed(_image_names(location, url))
+            self._providers.note_needed(image_names(location, url))
 
     async def _static_secrets(self, location: InRegistry, urls: Sequence[UpstreamUrl]) -> list[str]:
         """Return the node's secrets for `urls` from `--registry-auth` and from the headers in `hosts.toml`."""
@@ -180,7 +174,7 @@ class Registries:
 
     async def login_age_seconds(self, location: InRegistry) -> float:
         """Return the age of the remembered login that a request would use, or 0. Raises the errors of `urls`."""
-        scopes = (self._scope(location, url)[0] for url in await self.urls(location))
+        scopes = (self._one_host.scope(location, url)[0] for url in await self.urls(location))
         return max(map(self._tokens.age_seconds, scopes), default=0.0)
 
     async def rejects_password(self, location: BlobInRegistry | ManifestInRegistry) -> bool:
@@ -189,9 +183,11 @@ class Registries:
         Then it rejects the location's password itself, and not only its access to one repository.
         """
         for url in (await self.urls(location))[-1:]:
-            scope, _ = self._scope(replace(location, login=Login(is_new=True)), url.api_root or url)
+            scope, _ = self._one_host.scope(replace(location, login=Login(is_new=True)), url.api_root or url)
             try:
-                await self._ask_as(replace(scope, repository=""), sending(self._client.peek, {}), self._retries.once())
+                await self._one_host.ask_as(
+                    replace(scope, repository=""), sending(self._client.peek, {}), self._retries.once()
+                )
             except PeerdError as error:
                 cause = error.__cause__ or error  # The status of a token server is that of the cause.
                 return isinstance(error, LoginDenied) and isinstance(cause, UpstreamDenied) and cause.status == 401
@@ -204,7 +200,7 @@ class Registries:
         """
         if self._providers:
             for url in await self.urls(location):
-                await self._providers.renew(_image_names(location, url))
+                await self._providers.renew(image_names(location, url))
 
     async def urls(self, location: InRegistry) -> list[UpstreamUrl]:
         """Return the URL of `location` at each allowed host, in the order in which the hosts are asked.
@@ -213,9 +209,8 @@ class Registries:
         """
         urls = []
         for host in await self._hosts(location):
-            roots = self._roots(host, location)
             with contextlib.suppress(UpstreamForbidden):  # `ask` raises this error if it gets as far as this host.
-                urls.append(self._url(host, self._api_roots.known(roots) or roots[0], location))
+                urls.append(self._one_host.known_url(host, location))
         return urls
 
     async def manifest_stat(self, location: ManifestInRegistry) -> ManifestStat:
@@ -271,7 +266,7 @@ class Registries:
         return ListPage(body, following[1] if following else None, response.headers.get("OCI-Filters-Applied"))
 
     async def _ask_for_document(self, method: str, location: ManifestInRegistry | ListInRegistry) -> UpstreamResponse:
-        headers = _ACCEPT_LISTS if isinstance(location, ListInRegistry) else _ACCEPT_MANIFESTS
+        headers = _ACCEPT_LISTS if isinstance(location, ListInRegistry) else ACCEPT_MANIFESTS
         send = sending(partial(self._client.send, method, body_bytes_max=DOCUMENT_SIZE_MAX), headers)
         # Once a pull has begun, a manifest is worth the wait even for containerd: it saves other nodes the download.
         is_head = method == "HEAD"
@@ -396,7 +391,7 @@ class Registries:
         self, host: RegistryHost, location: InRegistry, send: Send, budget: RetryBudget
     ) -> tuple[Hop, UpstreamResponse]:
         """Send a request to the last host, which is the registry itself. Raises UpstreamDown for an ingress's 404."""
-        hop, response = await self._ask_host(host, location, send, budget)
+        hop, response = await self._one_host.ask(host, location, send, budget)
         if response.status == 404 and not isinstance(location, ListInRegistry):
             url = (await self.urls(location))[-1]
             if await is_unrouted(self._client, url, hop, response):
@@ -425,177 +420,16 @@ class Registries:
             self._records.note_response(str(host.api))
             return response
 
-        ask_host = partial(self._ask_host, host, send=watched, budget=budget, is_mirror=True)
+        ask_host = partial(self._one_host.ask, host, send=watched, budget=budget, is_mirror=True)
         try:
             bare = replace(location, authorization=None)
             if PullToken.of(location.authorization):  # The mirror may show other images to an anonymous token.
-                bare = _with_login(bare, replace(_login_of(location), stops_at_challenge=True))
+                bare = with_login(bare, replace(login_of(location), stops_at_challenge=True))
             return await ask_host(bare)
         except UpstreamDenied as denial:
             if location.authorization is None or _has_failed(denial, (), host):
                 raise
         return await ask_host(location)
-
-    async def _ask_host(
-        self, host: RegistryHost, location: InRegistry, send: Send, budget: RetryBudget, *, is_mirror: bool = False
-    ) -> tuple[Hop, UpstreamResponse]:
-        """Send a request to one host. If the root URL of the host's API is not known, find it first."""
-        roots = self._roots(host, location)
-        ask_at = partial(self._ask_at, is_mirror=is_mirror)
-        root = self._api_roots.known(roots)
-        if root is None:
-            # Request a range only of blobs, which are large. Artifactory responds with 400 to a request for a range of
-            # a manifest.
-            headers = FIRST_BYTE if isinstance(location, BlobInRegistry) else _ACCEPT_MANIFESTS
-            send_probe = sending(self._client.peek, headers)
-            probed = _with_login(location, Login())
-
-            async def probe(root: str) -> ApiLikelihood:
-                try:
-                    url = self._url(host, root, location)
-                    budget = self._retries.begin(quick_retries=0)
-                    _, response = await ask_at(probed, url, send_probe, budget)
-                except UpstreamDenied:
-                    return ApiLikelihood.NEEDS_LOGIN
-                except UpstreamUnavailable:
-                    return ApiLikelihood.BUSY
-                except UpstreamForbidden:
-                    return ApiLikelihood.NONE
-                return ApiLikelihood.of(response)
-
-            root = await self._api_roots.find(roots, probe)
-        try:
-            hop, response = await ask_at(location, self._url(host, root, location), send, budget)
-        except LoginWanted:
-            raise
-        except UpstreamDenied:
-            self._api_roots.recheck(roots)
-            raise
-        if ApiLikelihood.of(response) is not ApiLikelihood.FOUND:
-            self._api_roots.recheck(roots)
-        return hop, response
-
-    async def _ask_at(
-        self, location: InRegistry, url: UpstreamUrl, send: Send, budget: RetryBudget, *, is_mirror: bool
-    ) -> tuple[Hop, UpstreamResponse]:
-        """Send a request to `url`, with the location's identity.
-
-        The node may still be waiting for a password from a credential provider, and have no other credential. A denial
-        is then raised as NodeNotLoggedIn, and any other response has `lacked_login` set, because the same request may
-        succeed once the password has arrived.
-        """
-        scope, provided = self._scope(location, url)
-        scope, url = replace(scope, is_mirror=is_mirror), scope.url
-        has_login = provided.are_current or bool(url.headers) or await self._tokens.has_entry(scope)
-        try:
-            hop, response = await self._ask_as(scope, send, budget)
-        except UpstreamBlocked, LoginWanted:
-            raise
-        except UpstreamDenied as denial:
-            # A registry may deny lists to all clients.
-            if not (provided.are_current or isinstance(location, ListInRegistry)):
-                self._providers.note_needed(_image_names(location, url))
-            if has_login:
-                raise
-            raise NodeNotLoggedIn.after(denial) from denial
-        return hop, response if has_login else replace(response, lacked_login=True)
-
-    def _scope(self, location: InRegistry, url: UpstreamUrl) -> tuple[LoginScope, Provided]:
-        """Return how to log in at the host of `url`, and what the credential providers have for it."""
-        repository = normal_repository(location.registry, location.repository)
-        as_node = location.as_node and location.requester is Requester.NODE
-        url = url if as_node else replace(url, headers=())
-        credential, login = None if as_node else location.authorization, _login_of(location)
-        if not _takes_pull_secrets(location.registry, url):
-            credential = None if PullToken.of(credential) else credential
-            login = replace(login, stops_at_challenge=False)
-        provided = self._providers.cached(_image_names(location, url)) if as_node else Provided()
-        scope = LoginScope(location.registry, url, repository, credential, as_node, provided.credentials, login)
-        return scope, provided
-
-    async def _ask_as(self, scope: LoginScope, send: Send, budget: RetryBudget) -> tuple[Hop, UpstreamResponse]:
-        """Send a request with the credentials of `scope`, log in if necessary, and follow redirects.
-
-        Raises UpstreamDenied with the registry's own challenge even if another host denied the request, because the
-        client can log in only at the registry.
-        """
-        if scope.login.is_for_verdict:
-            budget.asks_anew = True
-        log_in = LogIns(self._tokens, self._guard, budget, first=scope.url.origin, scope=scope)
-        try:
-            hop = await log_in.first_hop(scope)
-            hop, response = await ask(hop, send, guard=self._guard, budget=budget, log_in=log_in, by_registry=True)
-        except UpstreamDenied as error:
-            # A token server has denied the login, which applies to the whole repository. So report 401, although
-            # ghcr.io responds with 403 for private repositories.
-            kind = LoginDenied if type(error) is UpstreamDenied else type(error)
-            raise _denial(kind, str(error), 401, scope, log_in) from error
-        if response.status == 404 and scope.as_node:
-            # The 404 may hide that the token was issued without access, which the node may have gained since.
-            self._tokens.forget(scope)
-        if response.status not in (401, 403):
-            return hop, response
-        may_be_blocked = response.status == 403 and not await self._needs_headers(scope)
-        if may_be_blocked and await is_blocked(self._client, scope.url, hop, response):
-            raise UpstreamBlocked(blocked_text(hop.url), status=403)
-        # Not the whole URL: other clients may get this error too, and a folder of `--registry` may be a token.
-        text = failure_text(response, f"{scope.url.origin}/{scope.repository}")
-        wants_token = token_server(response.headers.get("WWW-Authenticate")) is not None
-        is_login = response.status == 401 and Credential.from_basic(hop.authorization) and not wants_token
-        raise _denial(LoginDenied if is_login else UpstreamDenied, text, response.status, scope, log_in)
-
-    async def _needs_headers(self, scope: LoginScope) -> bool:
-        """Return whether the registry's `hosts.toml` has headers for any host, or could not be read in time.
-
-        A gateway that checks such headers responds with 403 to all requests without them. That is a real denial,
-        although it looks like a firewall's response.
-        """
-        found = await self._read_hosts.get(scope.registry) if scope.registry is not None else None
-        return found is None or any(host.headers for host in found.in_order)
-
-    def _roots(self, host: RegistryHost, location: InRegistry) -> tuple[str, ...]:
-        return api_roots(self._names.base(location.registry)) if host.api is None else (host.api,)
-
-    def _url(self, host: RegistryHost, root: str, location: InRegistry) -> UpstreamUrl:
-        repository = normal_repository(location.registry, location.repository)
-        match location:
-            case BlobInRegistry():
-                tail = f"blobs/{location.digest}"
-            case ManifestInRegistry():
-                tail = f"manifests/{location.reference}"
-            case ListInRegistry():
-                tail = f"{location.path}?{location.query}" if location.query else location.path
-        if host.api is not None and normal_registry(urlsplit(root).netloc) != normal_registry(location.registry):
-            tail += f"{'&' if '?' in tail else '?'}{urlencode({'ns': location.registry})}"  # As containerd does.
-        checked = self._guard.url if host.api is None else self._guard.mirror_url
-        url = checked(f"{root}/{repository}/{tail}", location.requester).at_registry(location.registry, is_pull=True)
-        if location.requester is Requester.POD:
-            if url.origin != self._names.base(location.registry).origin:
-                # A mirror may give nodes content that the registry does not give to all clients, so `--pod-hosts` must
-                # list the mirror too.
-                self._guard.check_requester(url.origin, url.requester)
-            return url
-        # The headers in `hosts.toml` may be credentials. Send them only with `--registry-auth`, by which the operator
-        # has agreed that all clients may use the node's credentials.
-        return replace(url, headers=host.headers) if self._tokens.has_credentials else url
-
-
-def _login_of(location: InRegistry) -> Login:
-    return Login() if isinstance(location, ListInRegistry) else location.login
-
-
-def _with_login(location: InRegistry, login: Login) -> InRegistry:
-    return location if isinstance(location, ListInRegistry) else replace(location, login=login)
-
-
-def _image_names(location: InRegistry, url: UpstreamUrl) -> tuple[str, str]:
-    """Return the two names of the image that a credential provider may match, each as `host/repository`.
-
-    The first name has the host of `url`, which may be a mirror. The second has the registry's name. The entries of
-    `--registry-auth` are searched in the same order.
-    """
-    repository = normal_repository(location.registry, location.repository)
-    return f"{url.netloc}/{url.repository}", f"{normal_registry(location.registry)}/{repository}"
 
 
 async def _outcome(asking: Awaitable[tuple[Hop, UpstreamResponse]]) -> _Outcome:
@@ -642,27 +476,6 @@ def _rank(failed: _Outcome) -> int:
         is_denial = isinstance(failed, UpstreamDenied) and not isinstance(failed, UpstreamBlocked)
         return _DENIED if is_denial else _NO_RESPONSE
     return _NOT_FOUND if failed[1].status in (404, 410) else _REJECTED if failed[1].status < 500 else _NO_RESPONSE
-
-
-def _takes_pull_secrets(registry: str | None, url: UpstreamUrl) -> bool:
-    """Return whether containerd's pull secret for `registry` may be used at the host of `url`.
-
-    It may be used at two kinds of hosts, where containerd itself would log in:
-
-    * a host that `hosts.toml` lists. Such a URL is recognized by `url.referrer == url.origin`.
-    * the registry's own host. Any IP address is taken to be that host, except for Docker Hub.
-    """
-    return url.referrer == url.origin or (registry is not None and is_host_of(registry, url.origin.host))
-
-
-def _denial(kind: type[UpstreamDenied], text: str, status: int, scope: LoginScope, log_in: LogIns) -> UpstreamDenied:
-    """Return the error for a denied request, with the registry's challenge for the client.
-
-    The challenge is left out if containerd's pull secret must not be used at this host, because it would invite
-    containerd to send the secret.
-    """
-    challenge = log_in.challenge if _takes_pull_secrets(scope.registry, scope.url) else None
-    return kind(text, status=status, challenge=challenge, redirected_to=log_in.redirected_to)
 
 
 def _document(answer: UpstreamResponse, location: ManifestInRegistry | ListInRegistry) -> bytes:
