@@ -4,11 +4,12 @@ import time
 from collections.abc import Callable
 from dataclasses import replace
 from functools import partial
+from typing import override
 
 from app.access.background.dry_run import DryRun, EndlessOutage
 from app.access.background.node_login import NodeLogin
 from app.access.background.public_images import PublicImages
-from app.access.background.readiness import CheckedCopy, ClientRole, DryRunClient, ReadinessCheck
+from app.access.background.readiness import CheckedCopy, ClientRole, DryRunClient, DryRunClients, ReadinessCheck
 from app.access.background.skipped_layers import SkippedParts
 from app.access.checks.authorizer import Authorizer
 from app.access.checks.content_access import ContentAccess
@@ -34,7 +35,7 @@ from app.settings import Settings
 from app.upstream.source import UpstreamSource
 
 
-class AccessControl:
+class AccessControl(DryRunClients):
     """Puts access checks in front of the core (the resolver, the downloader and the cache).
 
     Attributes:
@@ -139,16 +140,16 @@ class AccessControl:
             store.follow(lambda _change: public_images.changed.set())
             tasks.keep_running(public_images.run, name="finding public images")
 
+    @override
     def offline(self, role: ClientRole, copy: CheckedCopy) -> tuple[DryRunClient, DryRun]:
-        """See `DryRunClients`."""
         core = self._core.knowing_only(copy.names)
         policy = role.policy(self.own_access.authorizer.policy)
         of_copy = partial(DryRun, is_online=copy.is_online, is_deleted=copy.is_deleted)
         access, dry_run = self._in_outage(of_copy, policy, self.facts, core)
         return DryRunClient(access, role.authorization, core), dry_run
 
+    @override
     def online(self, role: ClientRole) -> DryRunClient:
-        """See `DryRunClients`."""
         own = self.own_access.authorizer
         access = self._access_with(role.policy(own.policy), own.check_cache, self._new_outages())
         return DryRunClient(access, role.authorization)

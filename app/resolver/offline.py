@@ -5,13 +5,12 @@ reach upstream. It knows only the tags and URLs that such a node would learn fro
 """
 
 from collections.abc import Hashable, Iterator, Mapping
+from typing import override
 
 from app.cache.document_table import NameTable
 from app.content.names import Name, Resolution
 from app.errors import UpstreamDown
 from app.resolver.resolver import Resolver
-
-# ruff: noqa: ARG002 -- the arguments are those of the base classes
 
 
 class OfflineResolver(Resolver):
@@ -21,6 +20,7 @@ class OfflineResolver(Resolver):
         super().__init__(_NoNames(), (), ttl_seconds=0.0)
         self.set_kept(names)
 
+    @override
     async def resolve(self, name: Name, location: Hashable, *_ask: object, **_options: object) -> Resolution:
         """Always raise UpstreamDown, as in an outage."""
         raise UpstreamDown(f"{location} is not kept")
@@ -30,14 +30,18 @@ class _NoNames(NameTable):
     def __init__(self) -> None:
         pass
 
+    @override
     def get(self, name: Name) -> Resolution | None:
         return None
 
+    @override
     def put(self, name: Name, resolution: Resolution) -> list[Name]:
         return []
 
+    @override
     def forget(self, name: Name) -> bool:
         return False
 
+    @override
     def __iter__(self) -> Iterator[Name]:
         return iter(())

@@ -10,7 +10,7 @@ import time
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field, replace
 from functools import partial
-from typing import Any, Final
+from typing import Any, Final, override
 
 from app.access.checks.fallbacks import Fallbacks
 from app.access.outages import FindFallback, NoUsableResponse, OutageDetector, Waiter
@@ -37,9 +37,6 @@ from app.content.names import Name
 from app.content.requester import Requester
 from app.errors import PeerdError, UpstreamDown
 from app.upstream.hosts import Hosts, Probed
-
-# ruff: noqa: ARG002 -- the arguments are those of the base classes
-
 
 ANY_ACCEPTED: Final = "Bearer accepted-before"
 """A placeholder `Authorization` for simulated pulls. It stands for any credential that upstream has accepted before.
@@ -82,13 +79,16 @@ class DryRun(Fallbacks):
         )
         return self._is_of_image and self.policy.guards_digests and are_public and not self.has_undated
 
+    @override
     async def kept_version(self, tag: Name) -> KeptTag | None:
         """Return None, so that tags are resolved from this copy alone, and not from other keepers."""
         return None
 
+    @override
     def served_stale(self, kind: StaleKind, what: object, seen_at: float, reason: PeerdError) -> None:
         """Count and log nothing, because a dry run serves no real client."""
 
+    @override
     async def _consult(self, request: AccessRequest[Any], key: ContentKey) -> Knowledge:
         return Knowledge(
             content=content_id(key),
@@ -101,6 +101,7 @@ class DryRun(Fallbacks):
             is_unrestricted_by_policy=request.is_unrestricted_by_policy,
         )
 
+    @override
     async def _decide(
         self, request: AccessRequest[Any], key: ContentKey, identity: Identity, known: Knowledge
     ) -> Decision:
@@ -161,6 +162,7 @@ class EndlessOutage(OutageDetector):
     def __init__(self) -> None:
         super().__init__(Hosts(time.monotonic), lambda *_: asyncio.sleep(0, Probed.DOWN), tasks=Tasks(), ttl_seconds=0)
 
+    @override
     async def result_or_fallback[T](
         self, waiter: Waiter, location: Requested, ask: Callable[[], Awaitable[T]], find_fallback: FindFallback[T]
     ) -> T:

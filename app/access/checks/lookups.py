@@ -9,6 +9,7 @@ from abc import abstractmethod
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
+from typing import override
 
 from app.access.checks.authorizer import Authorizer
 from app.access.checks.header_variants import PlainAccess, Variants
@@ -67,22 +68,22 @@ class AtRegistry[At: Requested, T](UpstreamLookup[T]):
         self._context = context
         self.location = location
 
+    @override
     async def node_identity(self) -> Identity | None:
-        """See `UpstreamLookup`."""
         return await self._context.node_identity(self.location)
 
+    @override
     async def login_age_seconds(self, identity: Identity, login: Login) -> float:
-        """See `UpstreamLookup`."""
         asked = self._asked(identity, replace(login, stops_at_challenge=False))
         return 0.0 if isinstance(asked, FileAtUrl) else await self._context.upstream.registries.login_age_seconds(asked)
 
+    @override
     async def rejects_password(self, identity: Identity) -> bool:
-        """See `UpstreamLookup`."""
         asked = self._asked(identity, Login())
         return not isinstance(asked, FileAtUrl) and await self._context.upstream.registries.rejects_password(asked)
 
+    @override
     async def sample(self) -> tuple[ContentKey, ManifestLookup] | None:
-        """See `UpstreamLookup`."""
         at = self.location
         if isinstance(at, FileAtUrl) or (digest := await self._context.manifests.sample(scope_of(at))) is None:
             return None
@@ -90,8 +91,8 @@ class AtRegistry[At: Requested, T](UpstreamLookup[T]):
         lookup = ManifestLookup(self._context, manifest, digest)
         return lookup.key, lookup
 
+    @override
     def use(self, identity: Identity) -> None:
-        """See `UpstreamLookup`."""
         self.location = self._asked(identity, Login())
 
     def _asked(self, identity: Identity, login: Login) -> At:
@@ -112,8 +113,8 @@ class ByDigest[At: Requested, Reported, Opened](AtRegistry[At, Reported | None])
         self._digest = digest
         self._found: tuple[ContentVersion[Reported | None], Opened] | None = None
 
+    @override
     async def last_key(self) -> ContentKey:
-        """See `UpstreamLookup`."""
         return self.key
 
     async def find(self, version: ContentVersion[Reported | None]) -> Opened:
@@ -131,8 +132,9 @@ class ManifestLookup(ByDigest[ManifestInRegistry, ManifestStat, FoundManifest]):
 
     _expects_download = False
 
+    @override
     async def expect_download(self) -> None:
-        """See `UpstreamLookup`. containerd's first request must not wait for a rate limit, as a download does."""
+        """The first request of containerd must not wait for a rate limit, as a download does."""
         self._expects_download = not self.location.begins_pull or self.location.attempt is Attempt.ONLY
 
     async def ask(self, identity: Identity, login: Login) -> ContentVersion[ManifestStat | None]:
@@ -184,8 +186,9 @@ class BlobLookup(ByDigest[Location, Stat, Found]):
         self._question = Question(scope, self.key, location.host)
         self._is_listed = is_listed
 
+    @override
     async def expect_download(self) -> None:
-        """See `UpstreamLookup`. The first node also tells the others whether the repository contains the blob."""
+        """The first node also tells the others whether the repository contains the blob."""
         at, finder, facts = self.location, self._context.blob_finder, self._context.authorizer.facts
         if not finder.openings.unjoined(at) or self._is_here or await facts.is_known_anywhere(self._question):
             return

@@ -10,7 +10,7 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 from enum import Enum, auto
 from functools import partial
-from typing import Any
+from typing import Any, override
 
 from app.access.checks.authorizer import with_node_credential
 from app.access.checks.fallbacks import OWN_CHALLENGE, ask_for_login
@@ -85,13 +85,14 @@ class TagLookup(AtRegistry[ManifestInRegistry, Resolution]):
             raise ContentUnknown(f"{self.location} was resolved without a digest")
         return ContentVersion(ContentKey.of_digest(found.digest), found, found.size, found.seen_at)
 
+    @override
     async def last_key(self) -> ContentKey | None:
-        """See `UpstreamLookup`."""
         known = await self._context.manifests.last_seen(self.location)
         return None if known is None or known.digest is None else ContentKey.of_digest(known.digest)
 
+    @override
     def by_digest(self, version: ContentVersion[Resolution]) -> tuple[AccessRequest[Any], UpstreamLookup[Any]]:
-        """See `UpstreamLookup`. The tag is left out, because anonymous requests may get another image under it."""
+        """The tag is left out, because anonymous requests may get another image under it."""
         return self._requests.manifest(replace(self.location, reference=version.details.digest or "", as_node=False))
 
     def error_for(self, client: Identity, errors: Mapping[Identity, PeerdError]) -> PeerdError:

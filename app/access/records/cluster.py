@@ -3,7 +3,7 @@
 import asyncio
 from collections.abc import Iterable, Sequence
 from dataclasses import replace
-from typing import Any
+from typing import Any, override
 
 from cachetools import LRUCache
 
@@ -38,6 +38,7 @@ from app.content.location import ManifestInRegistry
 from app.content.names import Name
 from app.content.requester import Requester
 from app.resolver.fingerprints import Fingerprints
+from app.resolver.manifests import Origins
 
 RENEWAL_MS = 1000
 """How much newer a repeated authorization must be to be recorded again, unless it ends a refusal or begins a pull.
@@ -47,8 +48,8 @@ VOUCHED_MAX = 16_384
 """For how many digests a node remembers that the cluster's copy may be served for a host."""
 
 
-class ClusterFacts:
-    """The facts of this node, combined with those of other nodes. It also implements `Origins` for `app.resolver`."""
+class ClusterFacts(Origins):
+    """The facts of this node, combined with those of other nodes."""
 
     def __init__(
         self, local: LocalFacts, peers: Peers, replication: Replication, kept: Kept, fingerprints: Fingerprints
@@ -110,12 +111,12 @@ class ClusterFacts:
             self._vouched[key, question.host] = None
         return report
 
+    @override
     async def vouches(self, location: ManifestInRegistry, digest: Digest) -> bool:
-        """See `Origins`."""
         return (await self.origin(Question(scope_of(location), ContentKey.of_digest(digest), location.host))).is_vouched
 
+    @override
     def note_sent(self, location: ManifestInRegistry, digest: Digest) -> None:
-        """See `Origins`."""
         question = Question(scope_of(location), ContentKey.of_digest(digest), location.host)
         if not self.local.report(question).is_vouched:
             self.local.note_use(question, is_here=True, is_vouched=True)

@@ -12,6 +12,7 @@ from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterator, M
 from contextlib import AsyncExitStack, aclosing, asynccontextmanager, contextmanager, suppress
 from dataclasses import dataclass, field
 from functools import partial
+from typing import override
 
 import httpcore
 import httpx
@@ -169,10 +170,12 @@ class _HttpcoreStream(httpcore.AsyncNetworkStream):
     has_headers: bool = False
     postponed: OSError | None = None
 
-    async def write(self, buffer: bytes, timeout: float | None = None) -> None:  # noqa: ARG002, ASYNC109
+    @override
+    async def write(self, buffer: bytes, timeout: float | None = None) -> None:
         self.connection.send(buffer)
 
-    async def read(self, max_bytes: int, timeout: float | None = None) -> bytes:  # noqa: ARG002, ASYNC109
+    @override
+    async def read(self, max_bytes: int, timeout: float | None = None) -> bytes:
         try:
             data = await self.connection.on_loop(lambda: self._receive(max_bytes))
         except HANG_UPS as error:
