@@ -201,7 +201,8 @@ class Authorizer:
         Return the error of the anonymous request, if it has failed.
         """
         if request.key and self.policy.shares_results and not (request.has_turn or self.is_confirmed(request)):
-            await self.facts.learn_from_peer(Question(request.scope, request.key, request.location.host))
+            question = Question(request.scope, request.key, request.location.host)
+            await self.facts.learn_from_peer(question, is_layer=not isinstance(request.location, ManifestInRegistry))
         try:
             if not self.is_confirmed(request) or self._is_public_in_doubt(request):
                 async with asyncio.timeout(seconds):

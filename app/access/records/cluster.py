@@ -65,13 +65,14 @@ class ClusterFacts(Origins):
 
     # While upstream responds
 
-    async def learn_from_peer(self, question: Question) -> None:
+    async def learn_from_peer(self, question: Question, *, is_layer: bool = True) -> None:
         """Ask one peer whether a scope contains some content, and store what upstream has told that peer.
 
         Gossip is too slow for nodes that pull at the same time. For a repository that may be public, they meet in
-        `Peers.first_check`. For a private one they meet here, because the content's owner may have asked already.
+        `Peers.first_check`. For a private layer they meet here, because its owner may have asked already. Each node
+        checks a manifest itself, so the owner of that could save no request.
         """
-        report = await self.peers.first_report(question, or_owner=self.of(question.scope).denies(PUBLIC))
+        report = await self.peers.first_report(question, or_owner=is_layer and self.of(question.scope).denies(PUBLIC))
         self.add_dated(question.scope, self._noted(question, report).facts)
 
     async def learn_parts(self, scope: Name, keys: Sequence[ContentKey], host: str) -> list[ContentKey]:
