@@ -308,8 +308,8 @@ class Manifests:
         except PeerdError as error:
             is_busy = isinstance(error, UpstreamUnavailable) and error.retry_after_seconds is not None
             # The tag must not become a way around a block, such as Harbor's for a vulnerable private image.
-            is_blocked = isinstance(error, UpstreamDenied) and error.status in (403, 412) and location.authorization
-            if location.tag is None or is_busy or is_blocked:
+            is_blocked = isinstance(error, UpstreamDenied) and error.status in (401, 403, 412)
+            if location.tag is None or is_busy or (is_blocked and (location.authorization or location.as_node)):
                 raise
             log.info("%s; requesting its tag %s instead", error, location.tag)
         return self._save(location, digest, *await self.download(replace(location, reference=location.tag)))

@@ -157,7 +157,7 @@ def test_refused_tag_ends_all_consent_in_its_repository_until_the_next(world: Wo
         assert {target: gets(node, target, ALICE) for target in private} == private
 
 
-@pytest.mark.parametrize(("status", "is_served"), [(403, False), (412, False), (404, True)])
+@pytest.mark.parametrize(("status", "is_served"), [(401, False), (403, False), (412, False), (404, True)])
 def test_blocked_digest_is_not_served_by_its_tag(world: World, tmp_path: Path, status: int, is_served: bool) -> None:
     manifest, path = world.images["alice/app"].manifest, "/v2/alice/app/manifests/"
     world.origin.at(f"{path}{made.digest_of(manifest)}", always(response(status)))
