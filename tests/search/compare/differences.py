@@ -162,7 +162,17 @@ def _outage(one: Difference) -> bool:
     if one.aspect == "hosts" and (mirror := one.situation.mirror) is not None and not mirror.resolves:
         further = one.with_peerd.traffic.hosts - one.without.traffic.hosts
         return _is_down(one) and all(host.startswith("mirror") for host in further)
-    return _is_served_anyway(one) and _is_down(one) and (_was_public(one) or one.pull.password == "right")
+    is_limited = any(line.startswith("peerd ") and line.endswith(" 429") for line in one.with_peerd.traffic.log)
+    is_allowed = _was_public(one) or one.pull.password == "right"
+    return _is_served_anyway(one) and (_is_down(one) or is_limited) and is_allowed
+
+
+def _logs_in_for_stale_tag(one: Difference) -> bool:
+    """The node has asked a mirror for the stale tag's digest, which containerd never got."""
+    mirror, logins = one.situation.mirror, one.with_peerd.traffic.failed_logins - one.without.traffic.failed_logins
+    is_only_asked_by_node = "mirror-auth" in one.with_peerd.traffic.hosts - one.without.traffic.hosts
+    is_for_digests = mirror is not None and not mirror.resolves
+    return one.aspect == "logins" and logins == 1 and is_for_digests and is_only_asked_by_node and _is_down(one)
 
 
 def _no_secret_in_outage(one: Difference) -> bool:
@@ -295,7 +305,7 @@ def _no_ranges(one: Difference) -> bool:
 
 INTENDED: dict[str, Callable[[Difference], bool] | None] = {
     "Recent changes": lambda one: _remembered_certificate(one) or _cached_layer(one),
-    "Outages": _outage,
+    "Outages": lambda one: _outage(one) or _logs_in_for_stale_tag(one),
     "No pull secret during an outage": _no_secret_in_outage,
     "Kept images that are deleted": None,
     "A manifest that fails only by its digest": _fails_only_by_digest,
