@@ -25,7 +25,15 @@ from app.content.key import ContentKey
 from app.content.location import Attempt, Login, ManifestInRegistry
 from app.content.names import Resolution
 from app.content.requester import Requester
-from app.errors import ContentUnknown, PeerdError, SourceLied, UnknownWithoutLogin, UpstreamDenied, UpstreamDown
+from app.errors import (
+    ContentUnknown,
+    PeerdError,
+    SourceLied,
+    UnknownWithoutLogin,
+    UpstreamDenied,
+    UpstreamDown,
+    UpstreamRejected,
+)
 from app.resolver.manifests import by_digest, name_of
 
 
@@ -149,6 +157,8 @@ class Tags:
             return ResolvedTag(kept.resolution, error)
         except NoUsableResponse as failure:
             cause = failure.error
+            if isinstance(cause, UpstreamRejected):  # A token server's 4xx. A mirror may still have the old digest.
+                raise cause from None
             if isinstance(cause, SourceLied) and staleness is not Staleness.NEVER and (kept := await self._kept(tag)):
                 return ResolvedTag(await self._newest(tag, kept), cause)
             raise NoUsableResponse(cause, is_outage=isinstance(cause, UpstreamDown)) from None

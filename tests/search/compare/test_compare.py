@@ -27,6 +27,7 @@ EXAMPLES = {
     "all hosts fail": 45,
     "manifest with a wrong size": 52,
     "layer from a peer, after a wrong size at an unlisted registry": 709421214,
+    "deleted tag at a mirror, and a token server's 412": 880049,
     "mirror with a patched image": 144,
     "wrong password for a digest": 1463,
     "wrong password for the digest of a public image": 709421463,
