@@ -244,7 +244,9 @@ def _several_hosts(one: Difference) -> bool:
         lacks_password or _is_closed(one) or one.without.traffic.failed_logins > 0
     )
     has_mirrors = one.situation.mirror is not None or bool(one.situation.broken_mirrors)
-    is_missing = causes(one.with_peerd.error) == {"missing"} and any(change.status == 404 for change in one.changes)
+    has_404 = any(line.endswith(" 404") for line in one.without.traffic.log[-1:])
+    has_404 = has_404 or any(change.status == 404 for change in one.changes)
+    is_missing = causes(one.with_peerd.error) == {"missing"} and has_404
     return one.aspect == "cause" and has_mirrors and (is_missing or (bool(named) and (is_of_node or is_of_registry)))
 
 
