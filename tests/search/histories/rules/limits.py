@@ -26,6 +26,7 @@ class Limit(Enum):
     DELETED_LAYER = ACCESS, "a client that has just got a manifest can still get a deleted layer of the same repository"
     REFUSAL_BY_404 = ACCESS, "Registries that deny with 404 make a denial look like a deletion."
     FORGOTTEN_REFUSAL = ACCESS, "Denials can be forgotten."
+    FORMER_MEMBER = ACCESS, "an account loses its rights and then gets the public image, that looks like a moved tag"
 
     # An accepted client has got nothing
 

@@ -243,7 +243,10 @@ class Parity:
         seen = {one.reference for one in self._namings(tag) if one.user == visit.user}
         is_member = upstream.rights_of(visit.user, image.repository).is_member
         if image is upstream.for_strangers.get(tag) and is_member and seen and image.id not in seen:
-            raise Violation(11, f"{what}, which is the image for anonymous clients, and not this secret's")
+            members = {one.user for one in self._namings(tag) if one.user and one.reference != image.id}
+            has_lost_rights = any(one.user in members and one.reference == image.id for one in self._namings(tag))
+            violation = Violation(11, f"{what}, which is the image for anonymous clients, and not this secret's")
+            self._world.excuse(violation, first_of({Limit.FORMER_MEMBER: has_lost_rights}))
         newest = self._newest_answers(tag, began)
         is_newest = any((one.status, one.reference) == (200, image.id) for one in newest)
         if newest and not (is_newest or tag in visit.machine.listed or self._world.is_air_gapped):
