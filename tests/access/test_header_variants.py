@@ -69,6 +69,15 @@ def test_outage_that_begins_before_the_plain_request(origin: Origin, node: Local
     assert body(node, url, NODE_JS) == b"v1"
 
 
+def test_needless_login_gets_the_public_file_after_such_an_outage(origin: Origin, node: LocalNode) -> None:
+    public, sent = file(b"public", ETag=HASH), NODE_JS | {"Authorization": "Bearer needless"}
+    url = origin.at("/needless", public)
+    assert body(node, url) == b"public"
+    replies = iter([public])
+    origin.at("/needless", choosing(lambda _: next(replies, DOWN)))
+    assert [body(node, url, sent), body(node, url, sent)] == [b"public", b"public"]
+
+
 def test_token_works_while_the_plain_request_is_limited(origin: Origin, node: LocalNode) -> None:
     """The stored version is equal, but only another credential may read it."""
     url = origin.at("/limited", version(1))

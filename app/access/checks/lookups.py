@@ -338,12 +338,13 @@ class FileLookup(UpstreamLookup[ResolvedFile]):
         )
 
     async def _readable(self, identity: Identity) -> Resolution | None:
-        """Return the version that an identity may read without a response from upstream, or None."""
-        version = await self.last_known(identity)
-        if version is None or version.usable_until <= time.time():
-            return None
-        may_read = await self._authorizer.fallbacks.may_read(self._request, identity, version)
-        return version.details.resolution if may_read else None
+        """Return the version that an identity would get in an outage, which may be the public one, or None."""
+        for one in dict.fromkeys((identity, ANONYMOUS)):
+            version = await self.last_known(one)
+            is_usable = version is not None and version.usable_until > time.time()
+            if version and is_usable and await self._authorizer.fallbacks.may_read(self._request, one, version):
+                return version.details.resolution
+        return None
 
     def _asked_by(self, identity: Identity) -> FileAtUrl:
         is_kept = self._request.scope in self._authorizer.kept.scopes()
