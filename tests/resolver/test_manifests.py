@@ -166,3 +166,14 @@ async def test_version_for_an_outage(
     found = await manifests.last_known(TAG, is_here)
     assert (found and found.digest) == (expected and Digest.of(expected))
     assert await manifests.is_imported(TAG) == (expected is None)
+
+
+@pytest.mark.parametrize(("kind", "is_taken"), [(Name.of_pulled, False), (Name.of_kept, True)], ids=["pulled", "kept"])
+async def test_keeper_does_not_go_back_to_a_replaced_version(
+    new_manifests, others: OtherNodes, kind: Callable[[Name], Name], *, is_taken: bool
+) -> None:
+    manifests = new_manifests()
+    old = others.names[kind(NAME)] = await manifests.resolve(TAG)
+    assert (await manifests.version_to_keep(TAG)).digest == old.digest
+    await manifests.answers.take(NAME, replace(old, digest=Digest.of(NEW), seen_at=old.seen_at + 0.5))
+    assert await manifests.version_to_keep(TAG) == (old if is_taken else None)
