@@ -1,6 +1,7 @@
 import asyncio
 from datetime import UTC, datetime, timedelta
 from email.utils import format_datetime
+from types import SimpleNamespace
 
 import pytest
 
@@ -61,10 +62,18 @@ async def test_busy_upstream_is_retried(
     assert time.pauses == pauses
 
 
-async def test_retry_after_with_date(time: VirtualTime) -> None:
-    later = format_datetime(datetime.now(UTC) + timedelta(seconds=5), usegmt=True)
+@pytest.fixture
+def now(monkeypatch: pytest.MonkeyPatch) -> datetime:
+    """The date by which `Retry-After` is read. It stands still, however slow the machine is."""
+    moment = datetime(2027, 1, 1, tzinfo=UTC)
+    monkeypatch.setattr("app.content.retry_after.time", SimpleNamespace(time=moment.timestamp))
+    return moment
+
+
+async def test_retry_after_with_date(time: VirtualTime, now: datetime) -> None:
+    later = format_datetime(now + timedelta(seconds=5), usegmt=True)
     await time.retries().begin().send(HOP, Replies(time, UpstreamResponse(503, {"Retry-After": later}), OK))
-    assert 3 < time.pauses[0] <= 5
+    assert time.pauses == [5]
 
 
 @pytest.mark.parametrize(
@@ -189,10 +198,10 @@ async def test_cancelled_request_after_429_does_not_block_others(time: VirtualTi
     assert await retries.begin().send(HOP, Replies(time, OK)) == OK
 
 
-async def test_retry_after_in_unix_time(time: VirtualTime) -> None:
-    moment = str(int(datetime.now(UTC).timestamp()) + 6)
+async def test_retry_after_in_unix_time(time: VirtualTime, now: datetime) -> None:
+    moment = str(int(now.timestamp()) + 6)
     await time.retries().begin().send(HOP, Replies(time, UpstreamResponse(429, {"Retry-After": moment}), OK))
-    assert 3 < time.pauses[0] <= 6
+    assert time.pauses == [6]
 
 
 async def test_api_limit_of_model_hub_does_not_block_files(source: UpstreamSource) -> None:
