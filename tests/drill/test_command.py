@@ -1,6 +1,7 @@
 """`peerd drill` against real nodes. Its verdicts are compared with pulls on another node during an outage."""
 
 from collections.abc import Iterator
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -68,7 +69,10 @@ def test_rotated_secret_is_covered_without_following_the_moved_tag(cluster: Clus
     assert "/v2/app/manifests/v1" not in {one.target for one in cluster.registry.sent[before:]}
     assert cluster.in_outage("app", ROTATED) == Image.of("app 1")
     assert cluster.drilling.metric("peerd_stale_responses_total") == 0
-    written = b"".join(path.read_bytes() for path in cluster.folder.rglob("*") if path.is_file())
+    written = b""
+    for path in filter(Path.is_file, cluster.folder.rglob("*")):
+        with suppress(FileNotFoundError):  # The running nodes rename their temporary files.
+            written += path.read_bytes()
     assert ROTATED.split()[1].encode() not in written
     assert b"rotated" not in written.replace(bytes(cluster.folder), b"")
 
