@@ -194,8 +194,7 @@ class RandomReads:
             is_small = 2 * len(span) <= entry.meta.chunk_size
             if is_small and self._may_fetch(blob, span.start):
                 if blob.is_far:
-                    self._start_fragments(blob, content, span)
-                    self._start_chunk(blob, content, entry, index)
+                    self._start_fragments_and_chunk(blob, content, span)
                 else:
                     self._start_blocks(blob, content, span)
         if blob is not None and blob.fragments.is_coming(span):
@@ -233,9 +232,9 @@ class RandomReads:
 
     # Misses
 
-    def _start_chunk(self, blob: _Blob | None, content: Content, entry: Entry, index: int) -> None:
+    def _start_chunk(self, blob: _Blob | None, content: Content, entry: Entry, index: int) -> asyncio.Task[None]:
         fill = self._downloader.join(content, entry, index)
-        self._tasks.create_task(self._watch(blob, fill), name=f"miss in {content.key}")
+        return self._tasks.create_task(self._watch(blob, fill), name=f"miss in {content.key}")
 
     async def _watch(self, blob: _Blob | None, fill: Fill) -> None:
         """Pause prefetching while a cache miss fetches a whole chunk, and record the fetch's duration in `Distance`."""
@@ -253,20 +252,24 @@ class RandomReads:
             if not blob.fragments.is_coming(ByteRange(max(block.start, span.start), min(block.stop, span.stop))):
                 self._start_block(blob, content, block)
 
-    def _start_fragments(self, blob: _Blob, content: Content, span: ByteRange) -> None:
+    def _start_fragments_and_chunk(self, blob: _Blob, content: Content, span: ByteRange) -> None:
         """Request the fragments of a read beside its whole chunk, which a distant upstream takes longer to send.
 
-        Upstream sends these bytes twice, so they are limited to the size of a block.
+        Upstream sends these bytes twice, so they are limited to the size of a block. Their fetch ends with that of the
+        chunk, so that a stalled connection does not hold up a read whose bytes are cached.
         """
         fragments = span.chunks(FRAGMENT_BYTES)
         block = ByteRange(fragments.start * FRAGMENT_BYTES, min(fragments.stop * FRAGMENT_BYTES, content.size))
-        if len(block) <= BLOCK_BYTES:
-            self._start_block(blob, content, block)
+        fetch = self._start_block(blob, content, block) if len(block) <= BLOCK_BYTES else None
+        chunk = self._start_chunk(blob, content, blob.entry, blob.chunk_of(span.start))
+        if fetch is not None:
+            chunk.add_done_callback(lambda _: fetch.end())
 
-    def _start_block(self, blob: _Blob, content: Content, block: ByteRange) -> None:
+    def _start_block(self, blob: _Blob, content: Content, block: ByteRange) -> _BlockFetch:
         fetch = _BlockFetch(self._downloader, blob, content, block)
         fetch.task = self._tasks.create_task(fetch.run_quietly(), name=f"block of {content.key}")
         blob.fragments.expect(block.chunks(FRAGMENT_BYTES), fetch.task)
+        return fetch
 
     # Following a peer's access trace
 

@@ -137,6 +137,22 @@ async def test_read_from_a_distant_upstream_does_not_wait_for_its_chunk(
     assert sorted(spans(upstream)) == [(0, CHUNK), (CHUNK - FRAGMENT_BYTES, FRAGMENT_BYTES)]
 
 
+async def test_read_from_a_distant_upstream_does_not_wait_for_stalled_fragments(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(Distance, "is_far", True)
+    fetch = FakeCandidate.fetch
+
+    async def stalls_fragments(self: FakeCandidate, span: ByteRange, sink: Sink) -> None:
+        await (asyncio.Event().wait() if len(span) <= BLOCK_BYTES else fetch(self, span, sink))
+
+    monkeypatch.setattr(FakeCandidate, "fetch", stalls_fragments)
+    upstream = FakeSource(DATA, [Behaviour(sends)])
+    async with node(tmp_path, upstream) as core:
+        await read(core, core.content(DATA)[0], CHUNK - 50, 10)
+    assert spans(upstream) == [(0, CHUNK)]
+
+
 async def test_wrong_block_of_a_peer_reaches_no_client(tmp_path: Path) -> None:
     peers = FakeSource(DATA, [Behaviour(rotten), Behaviour(sends), Behaviour(honest)], kind=SourceKind.PEER)
     async with node(tmp_path, peers) as core:
