@@ -2,6 +2,7 @@
 
 import json
 import math
+import time
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -12,6 +13,7 @@ from tests.access.pulling import Pull
 from tests.access.world import ALICE, BOB, Image
 from tests.support.fake_registry import FakeRegistry
 from tests.support.origin import Origin
+from tests.upstream.conversation import Asked
 
 IMAGE = Image.of("first")
 FIRST, LAST = "max-stale=0", "max-stale"
@@ -142,3 +144,17 @@ def test_failure_in_an_outage_names_its_cause(
         reply = Pull(node, "red/app", secret).ask("manifests/v1")
         assert json.loads(reply.body)["errors"][0]["message"].endswith(f"503; {reason}")
         assert newest_pull(node)["error"] == f"the registry is down or unreachable; {reason}"
+
+
+def test_layer_is_sent_once_if_the_verdict_expires_during_its_request(tmp_path: Path, hub: FakeRegistry) -> None:
+    _, layer = IMAGE.parts
+    hub.public.add("red/app")
+
+    def delay_layer(asked: Asked) -> None:
+        if asked.target.endswith(layer):
+            time.sleep(1.1)
+
+    with local_node(tmp_path, *hub.options, "--consent-ttl", "1s", "--mirror-timeout", "25s") as node:
+        hub.intercept = delay_layer
+        assert attempt(node, FIRST, secret=None) == IMAGE
+    assert hub.sent_of(layer) <= len(IMAGE.layer) + 1

@@ -203,8 +203,9 @@ class BlobLookup(ByDigest[Location, Stat, Found]):
         return self._context.blob_finder.keys.has_blob(self._digest, self.location.host)
 
     async def _stat(self, asked: Location) -> Stat:
+        """Ask about the blob. Only the first response for a new blob also begins its download."""
         opening, upstream = asked.opening, self._context.upstream
-        if opening is None or opening.first_range is None or self._is_here:
+        if opening is None or opening.first_range is None or opening.held is not None or self._is_here:
             return await upstream.stat(asked)
         stat, body = await upstream.respond(asked, opening.first_range)
         await opening.hold(OpenResponse(None, Resolution(stat.size, self._digest, encoding=stat.encoding), body))
