@@ -217,7 +217,7 @@ class Manifests:
                     return found
         return None
 
-    async def version_to_keep(self, location: ManifestInRegistry) -> Resolution | None:
+    async def last_seen_unless_replaced(self, location: ManifestInRegistry) -> Resolution | None:
         """Return `last_seen`, unless the registry has since named another image, which no node has.
 
         Keeping the earlier image would make the tag resolve to it again. One that is kept already stays.
@@ -225,9 +225,10 @@ class Manifests:
         name = name_of(location)
         if (seen := await self.last_seen(location)) is None or (answer := await self.answers.newest(name)) is None:
             return seen
-        is_replaced = answer.digest not in (None, seen.digest) and answer.seen_at > seen.seen_at
+        if answer.digest in (None, seen.digest) or answer.seen_at <= seen.seen_at:
+            return seen
         kept = await self._resolver.known(Name.of_kept(name), Name.of_kept(Name.of_deleted(name)))
-        return None if is_replaced and seen not in kept else seen
+        return seen if seen in kept else None
 
     async def _is_usable(self, location: ManifestInRegistry, resolution: Resolution) -> bool:
         """Return whether some node has a resolution's manifest."""

@@ -174,6 +174,6 @@ async def test_keeper_does_not_go_back_to_a_replaced_version(
 ) -> None:
     manifests = new_manifests()
     old = others.names[kind(NAME)] = await manifests.resolve(TAG)
-    assert (await manifests.version_to_keep(TAG)).digest == old.digest
+    assert (await manifests.last_seen_unless_replaced(TAG)).digest == old.digest
     await manifests.answers.take(NAME, replace(old, digest=Digest.of(NEW), seen_at=old.seen_at + 0.5))
-    assert await manifests.version_to_keep(TAG) == (old if is_taken else None)
+    assert await manifests.last_seen_unless_replaced(TAG) == (old if is_taken else None)

@@ -76,7 +76,7 @@ class ContentAccess:
         self.pass_through = blob_finder.pass_through
         self.at_rest = blob_finder.at_rest
         # These authorize nothing either.
-        self.version_to_keep = manifests.version_to_keep
+        self.last_seen_unless_replaced = manifests.last_seen_unless_replaced
         self.digest_names = blob_finder.keys.digest_names
         self._policy = authorizer.policy
         self._tags = Tags(self.requests)

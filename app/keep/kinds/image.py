@@ -170,7 +170,7 @@ class KeptImage(KeptContent):
         return kept
 
     async def _last_seen(self) -> SeenVersion | None:
-        known = await self._access.version_to_keep(self._image.location)
+        known = await self._access.last_seen_unless_replaced(self._image.location)
         return SeenVersion(str(known.digest), known.seen_at) if known else None
 
     async def _is_lost(self, version: SeenVersion, *, is_missing: bool) -> bool:
