@@ -168,6 +168,8 @@ class Site:
     def _token(self, request: Request) -> Reply:
         if (password := self._password(request)) is False:
             return _error(401)
+        if request.method == "HEAD":  # The probe for an outage gets no token, and counts as a request.
+            return Reply(200, b"")
         self._tokens[token := secrets.token_hex(8)] = bool(password)
         self.traffic.tokens[self.role, request.client] += request.headers.get("User-Agent") == "peerd"
         self.traffic.cost.tokens = max(self.traffic.tokens.values())
