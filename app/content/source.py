@@ -396,12 +396,16 @@ class Turns(Protocol):
         """
         return nullcontext()
 
-    def file(self, name: Name) -> AbstractAsyncContextManager[tuple[()] | None]:  # noqa: ARG002
+    def file(self, host: str, name: Name) -> AbstractAsyncContextManager[tuple[()] | None]:  # noqa: ARG002
         """Yield None on the first node that needs the file at a URL, which should begin its download within the block.
 
         On other nodes, the block begins when that of the first node has ended, and has no result to yield.
         """
         return nullcontext()
+
+    def is_in_crowd(self, location: Location) -> bool:  # noqa: ARG002
+        """Return whether this node has just met another in a turn for this repository, or for a file at this host."""
+        return False
 
 
 class NoTurns(Turns):

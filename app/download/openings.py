@@ -15,6 +15,7 @@ from app.concurrency.timeouts import sleep_until_set
 from app.content.byte_range import chunk_count
 from app.content.location import FileAtUrl, Location
 from app.content.opening import Opening
+from app.content.source import Turns
 from app.download.bandwidth_limit import BandwidthLimits
 
 WHOLE_BYTES_MAX, BEGINNING_BYTES = 8 << 20, 4 << 20
@@ -48,8 +49,9 @@ def may_work_once(location: Location) -> bool:
 class Openings:
     """The turns of this node's requests for content that no node has."""
 
-    def __init__(self, limits: BandwidthLimits, chunk_size: int) -> None:
+    def __init__(self, limits: BandwidthLimits, turns: Turns, chunk_size: int) -> None:
         self._limits = limits
+        self._turns = turns
         self._chunk_size = chunk_size
         self._ended: dict[Hashable, asyncio.Event] = {}
 
@@ -87,7 +89,12 @@ class Openings:
             self._ended[topic] = asyncio.Event()
             turn.callback(lambda: self._ended.pop(topic).set())
             if (result := await turn.enter_async_context(in_cluster)) is None:
-                stop = chunk_count(opening_bytes(size) or 1, self._chunk_size) * self._chunk_size
-                last = "" if may_work_once(location) else stop - 1
-                await opening.hold_turn(turn.pop_all(), {"Range": f"bytes=0-{last}"})
+                await opening.hold_turn(turn.pop_all(), {"Range": self._first_range(location, size)})
             return result
+
+    def _first_range(self, location: Location, size: int | None) -> str:
+        """Return the `Range` of an opening. In a crowd it is one chunk, because all nodes wait for that connection."""
+        if may_work_once(location):
+            return "bytes=0-"
+        chunks = 1 if self._turns.is_in_crowd(location) else chunk_count(opening_bytes(size) or 1, self._chunk_size)
+        return f"bytes=0-{chunks * self._chunk_size - 1}"

@@ -29,7 +29,7 @@ from app.access.repositories import full_name, scope_of
 from app.access.rules.facts import Fact
 from app.concurrency.timeouts import sleep_until_set
 from app.content.key import ContentKey
-from app.content.location import BlobInRegistry, ManifestInRegistry
+from app.content.location import BlobInRegistry, FileAtUrl, Location, ManifestInRegistry
 from app.content.names import Name
 from app.errors import BadRequest, PeerdError, SourceError, SourceUnavailable
 from app.peer_rpc.calls import CHECK_PATH, FILE_PATH, FIRST, MANIFEST_PATH
@@ -118,12 +118,18 @@ class Turns:
             yield None if document is None else facts
 
     @asynccontextmanager
-    async def file(self, name: Name) -> AsyncIterator[tuple[()] | None]:
+    async def file(self, host: str, name: Name) -> AsyncIterator[tuple[()] | None]:
         """Yield None on the first node that needs the file at a URL. Other nodes wait for the end of its block."""
-        topic = f"{FILE_PATH} {name.identity}"
+        topic = f"{FILE_PATH} {host}@{name.identity}"
         question = Turn(topic, self._live_members().me.name).to_json()
         async with self._turn(topic, FILE_PATH, question, WAIT_SECONDS_MAX) as document:
             yield None if document is None else ()
+
+    def is_in_crowd(self, location: Location) -> bool:
+        """Return whether this node has just met another in a turn for this repository, or for a file at this host."""
+        if isinstance(location, FileAtUrl):
+            return location.host in self._met
+        return full_name(location.registry, location.repository) in self._met
 
     async def is_alone(self, layer: BlobInRegistry, holders: Collection[str]) -> bool:
         """Return whether this node seems to be the only one that needs a layer now. The `holders` have it already.
@@ -237,6 +243,7 @@ def topic_of(path: str, location: BlobInRegistry | ManifestInRegistry) -> str:
 
 
 def _repository_in(topic: str) -> str:
+    """Return the repository that a topic is about, or for a file its host."""
     return topic.rpartition(" ")[2].partition("@")[0]
 
 

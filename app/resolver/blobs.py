@@ -128,7 +128,7 @@ class BlobFinder:
         self.keys = FileKeys(self.cache, self.resolver, self.fingerprints)
         self.key_of = self.keys.key_of
         self.turns = self._sources.turns
-        self.openings = Openings(self._sources.limits, self.cache.chunk_size)
+        self.openings = Openings(self._sources.limits, self.turns, self.cache.chunk_size)
         self._uncached = Uncached(self.cache, upstream, reader.downloader)
         self._versions = FileVersions(upstream, reader.replaced, self.resolver, self.keys, self.openings, self.turns)
         self._asking: SingleFlight[tuple[object, ...], Stat] = SingleFlight()

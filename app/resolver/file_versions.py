@@ -79,7 +79,7 @@ class FileVersions:
         """
         name = Name.of_url(location.url)
         if self._openings.unjoined(location) and await self._is_new(location, name):
-            await self._openings.join(location, name, self._turns.file(name), None)
+            await self._openings.join(location, name, self._turns.file(location.host, name), None)
         opening = location.opening
         if opening is None or opening.held is not None or (location.headers and not may_work_once(location)):
             return None

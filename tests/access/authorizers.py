@@ -39,7 +39,7 @@ from app.content.key import ContentKey
 from app.content.location import BlobInRegistry, ManifestInRegistry
 from app.content.names import Name
 from app.content.requester import Requester
-from app.content.source import Content, ManifestStat, Stat
+from app.content.source import Content, ManifestStat, NoTurns, Stat
 from app.download.openings import Openings
 from app.errors import ContentUnknown, PeerdError, UpstreamDenied, UpstreamDown
 from app.observability.metrics import Metrics
@@ -170,7 +170,7 @@ class Finder:
 
     def __init__(self, cache: ChunkCache, upstream: _Upstream) -> None:
         self.cache = cache
-        self.openings = Openings(no_limits(Tasks()), cache.chunk_size)
+        self.openings = Openings(no_limits(Tasks()), NoTurns(), cache.chunk_size)
         self._upstream = upstream
 
     async def stat_or_download(self, location: ManifestInRegistry, **_: object) -> ManifestStat:

@@ -2,25 +2,33 @@
 
 import asyncio
 from collections import Counter
+from contextlib import aclosing
 from dataclasses import replace
+from functools import partial
 from types import SimpleNamespace
 
 import pytest
 
 from app.access.records.peers import Report
 from app.access.rules.facts import PUBLIC, Contains, Outcome, Verdict
+from app.concurrency.tasks import Tasks
 from app.content.digest import Digest
-from app.content.location import BlobInRegistry, ManifestInRegistry
+from app.content.location import BlobInRegistry, FileAtUrl, ManifestInRegistry
+from app.content.names import Name
+from app.content.opening import Opening
 from app.content.requester import Requester
+from app.download.openings import Openings
 from app.errors import ContentUnknown
 from app.peer_rpc.calls import FIRST
 from app.peer_rpc.documents import Part, Turn
 from app.peer_rpc.turns import REMEMBERED_SECONDS, WAIT_SECONDS_MAX, turn_routes
 from app.swarm.client import PeerUnreachable
+from tests.content.core import no_limits
 from tests.peer_rpc.peers import AskingNode, PeerRequest, Respond, fail, served_by
 from tests.support.virtual_time import in_virtual_time
 from tests.swarm.members import Gossip, members
 
+MIB = 1 << 20
 DATA = b"{}"
 MANIFEST = ManifestInRegistry("reg.test", "team/app", Digest.of(DATA), requester=Requester.NODE)
 LAYER = BlobInRegistry("reg.test", "team/app", Digest.of(b"layer"), requester=Requester.NODE)
@@ -114,6 +122,36 @@ async def test_nodes_that_have_met_for_a_manifest_are_not_alone_until_the_first_
     await crowd.get(second)
     assert [await crowd.nodes[name].turns.is_alone(LAYER, ()) for name in crowd.names] == [False, False]
     assert await crowd.nodes[second].turns.is_alone(LAYER, [first])
+
+
+@in_virtual_time
+async def test_nodes_that_have_met_begin_further_downloads_with_one_chunk_for_a_while() -> None:
+    crowd = Crowd(2)
+    first, second = (Openings(no_limits(Tasks()), crowd.nodes[name].turns, MIB) for name in crowd.names)
+
+    async def range_of(openings: Openings, node: str, url: str) -> str | None:
+        async with aclosing(Opening({}, reads_all=True)) as opening:
+            file, name = FileAtUrl(url, requester=Requester.NODE, opening=opening), Name.of_url(url)
+            await openings.join(file, name, crowd.nodes[node].turns.file(file.host, name), None)
+            return opening.first_range and opening.first_range["Range"]
+
+    on_first, on_second = (partial(range_of, *one) for one in zip((first, second), crowd.names, strict=True))
+    short, long = f"bytes=0-{MIB - 1}", f"bytes=0-{8 * MIB - 1}"
+    assert [await on_first("https://a.test/1"), await on_second("https://a.test/1")] == [long, None]
+    assert [await on_first("https://a.test/2"), await on_second("https://a.test/3")] == [short, short]
+    assert [await on_first("https://b.test/1"), await on_first("https://a.test/4?secret=x")] == [long, "bytes=0-"]
+    await asyncio.sleep(REMEMBERED_SECONDS + 1)
+    assert await on_first("https://a.test/5") == long
+
+
+@in_virtual_time
+async def test_nodes_that_have_met_for_a_manifest_are_a_crowd_in_its_repository() -> None:
+    crowd = Crowd(2)
+    turns = crowd.nodes[crowd.names[0]].turns
+    await crowd.get(crowd.names[0])
+    assert not turns.is_in_crowd(LAYER)
+    await crowd.get(crowd.names[1])
+    assert [turns.is_in_crowd(one) for one in (LAYER, replace(LAYER, repository="team/other"))] == [True, False]
 
 
 @in_virtual_time

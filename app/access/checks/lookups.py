@@ -193,7 +193,7 @@ class BlobLookup(ByDigest[Location, Stat, Found]):
         if not finder.openings.unjoined(at) or self._is_here or await facts.is_known_anywhere(self._question):
             return
         scope = self._question.scope
-        turn = finder.turns.file(scope) if isinstance(at, FileAtUrl) else facts.peers.first_check(at)
+        turn = finder.turns.file(at.host, scope) if isinstance(at, FileAtUrl) else facts.peers.first_check(at)
         theirs = await finder.openings.join(at, self._question, turn, finder.known_size(at, self._digest))
         if theirs and self._context.authorizer.policy.shares_results:
             facts.add_dated(scope, theirs)
