@@ -190,6 +190,16 @@ def _fails_only_by_digest(one: Difference) -> bool:
     return is_pulled and fails and (_was_public(one) or one.pull.password == "right")
 
 
+def _confirms_layer(one: Difference) -> bool:
+    """A host that containerd has asked too redirects the node's request for one byte of a layer to its store."""
+    direct, through = one.without.traffic, one.with_peerd.traffic
+    stores = {f"{host}-store" for host in direct.hosts}
+    is_unseen = any(pull.peerd != "runs" and MACHINES[pull.machine].discards for pull in one.earlier)
+    return (
+        one.aspect == "hosts" and is_unseen and through.hosts <= direct.hosts | stores and not through.cost.sent_bytes
+    )
+
+
 def _failed_logins(one: Difference) -> bool:
     """containerd has five tries for a request. More of them are logins if the node has got the 429s."""
     direct = one.without.traffic
@@ -316,7 +326,7 @@ INTENDED: dict[str, Callable[[Difference], bool] | None] = {
     "A file with only `server`": None,
     "Pulls that the registry does not count": lambda one: one.aspect == "counting",
     "Replicas that pull at once": None,
-    "Requests after a pull": None,
+    "Requests after a pull": _confirms_layer,
     "Failed logins": _failed_logins,
     "A public mirror that rejects a password": _public_mirror,
     "Passwords in containerd's configuration": _configured_password,
