@@ -190,14 +190,13 @@ class Syncer:
         return True
 
     async def _check_successor(self, content: KeptContent, new: KeptCopy, upstream_state: UpstreamState) -> None:
-        """Before `new` replaces a complete older version, simulate pulls of it, which collects their facts.
+        """Before `new` replaces a complete version for clients, simulate pulls of it, which collects their facts.
 
         If some of the pulls fail while upstream is down, raise UpstreamUnavailable, so that the old version stays kept.
         If upstream responds, `new` is kept anyway. Otherwise the node might never move to the new version. A node
         without a credential keeps the old version until some client may read the new one.
         """
-        old = self._kept_copies.whole(content.goal.id)
-        if old is None or old.version == new.version or not isinstance(upstream_state, Resolved | Followed):
+        if not (isinstance(upstream_state, Resolved | Followed) and await content.replaces(new, upstream_state)):
             return
         copy = await content.as_copy(new, upstream_state)
         access = await self._context.readiness.check(copy, partial(content.pull, new))

@@ -155,6 +155,11 @@ class KeptContent(ABC):
 
     # Checking the copy
 
+    async def replaces(self, new: KeptCopy, upstream_state: UpstreamState) -> bool:
+        """Return whether clients would get `new` in place of a complete version that is kept now."""
+        old = self._kept_copies.whole(self.goal.id)
+        return old is not None and old.version != new.version
+
     async def has_left_out(self, kept_copy: KeptCopy) -> bool:
         """Return whether a copy lacks optional content, such as a foreign layer, that a new download could get now."""
         return False

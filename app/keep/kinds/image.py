@@ -245,6 +245,14 @@ class KeptImage(KeptContent):
     # Checking the copy
 
     @override
+    async def replaces(self, new: KeptCopy, upstream_state: UpstreamState) -> bool:
+        """A tag resolves to the newest version that any keeper has, so a node's first copy can replace theirs."""
+        if self.kept_copy is not None or self._image.digest or not isinstance(upstream_state, Resolved):
+            return await super().replaces(new, upstream_state)
+        kept = {one.version for one in await self._versions.of_keepers(self.goal)}
+        return bool(kept) and new.version not in kept
+
+    @override
     async def has_left_out(self, kept_copy: KeptCopy) -> bool:
         """Return whether a foreign layer that was unavailable during the download can be fetched now."""
         return await self._finds_more(kept_copy, self._job(self._at(kept_copy.version), Via.COPY))

@@ -84,6 +84,14 @@ EXAMPLES = {
     "outage-begins-just-after-a-download": _history(
         _listed(OPEN, "x"), _step("push_and_fail", OPEN, AFTER), pools="xy"
     ),
+    "outage-begins-just-after-a-new-keepers-first-download": _history(
+        _step("list", ALL, OPEN, "y", 2, then=6),
+        _step("replace", "c", then=2),
+        _step("push_and_fail", OPEN, AFTER, then=5),
+        pools="xyyx",
+        with_credential="abcd",
+        seed=7282273,
+    ),
     "image-is-pushed-between-two-identities": _history(
         _step("pull", "b", "alice", OPEN_INDEX, then=0.5),
         _step("list", ALL, OPEN_INDEX, EACH_POOL, None, then=6),
