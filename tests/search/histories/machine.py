@@ -249,6 +249,7 @@ class Machine:
         self.disk = "roomy"
         self.answers_before = 0
         self.has_lost_records = False
+        self.kept_at_loss: set[str] = set()
         self._records_since = 0
         self._written: list[object] = []
         self._freed_at = -math.inf
@@ -329,6 +330,7 @@ class Machine:
     def lose_records(self) -> None:
         self._records_since = len(self.world.upstream.answers)
         self.has_lost_records = True
+        self.kept_at_loss = self.kept_versions()
 
     def free(self) -> None:
         if self.disk == "full":

@@ -84,7 +84,10 @@ class Progress:
         recorded = [one for one in given if self._world.machines[one.node].has_recorded(one.number)]
         keepers = [one for one in self._machines if self._world.ready.was_ready(one, image)]
         is_on_record = self._shows_readers(recorded, image) and self._covers_layers(recorded, image)
-        is_in_holding = any(self._kept.copies(tag).get(one) == image for one in keepers)
+        # A kept copy says whether its image was public. One that was fetched again after the loss cannot.
+        is_in_holding = any(
+            self._kept.copies(tag).get(one) == image and image.id in one.kept_at_loss for one in keepers
+        )
         has_record = is_in_holding or is_on_record or any(not one.has_lost_records for one in keepers)
         is_public = image.repository not in self._upstream.once_private
         able = [one for one in self._machines if one.has_had_access(image)]
