@@ -18,7 +18,7 @@ from app.access.records.cluster import ClusterFacts
 from app.access.records.peers import Peers as AccessPeers
 from app.access.records.peers import Question, Report
 from app.access.records.store import keys_of, now_ms
-from app.access.rules.facts import Fact, content_id
+from app.access.rules.facts import PUBLIC, Fact, content_id
 from app.cache import advertised
 from app.content.digest import Digest
 from app.content.key import ContentKey
@@ -104,8 +104,12 @@ class FactsClient(AccessPeers):
 
     @override
     async def reports_on(self, question: Question, principal: str) -> Report:
+        """Of the peers that know the content too, only some may know that it is public, so more of them are asked."""
         members = self._knowing(question.scope, principal)
         asked = (self.peers.best(members, _topic(question)) or members)[:ASKED_MAX]
+        if principal == PUBLIC:
+            further = set(self._knowing(question.scope, content_id(question.key))).difference(asked)
+            asked += [one for one in members if one in further][: FURTHER_ROUNDS * ASKED_MAX]
         return reduce(operator.or_, (await self._each(asked, question)).values(), Report())
 
     @override

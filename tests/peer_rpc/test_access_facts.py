@@ -15,6 +15,7 @@ from app.content.key import ContentKey
 from app.content.names import Name, Resolution
 from app.peer_rpc.access_facts import access_routes
 from app.peer_rpc.documents import FactsMessage
+from app.swarm.client import ASKED_MAX
 from app.swarm.policy.deadline import RESPONSE_SECONDS, RESPONSE_SECONDS_MIN
 from app.swarm.policy.owners import chunk_hash
 from tests.peer_rpc.peers import AskingNode, PeerRequest, fail, last_owner_first, sending, served_by, time_out
@@ -126,6 +127,17 @@ async def test_silent_holders_split_a_crowd_only_if_their_copy_may_be_foreign(
     advertising |= dict.fromkeys(keys_of(question.scope, content_id(question.key)), holders[:knowing])
     node = AskingNode(Gossip(nodes, advertising), fail)
     assert await node.facts.reports(question) == Report(has_copy=has_copy)
+
+
+@pytest.mark.parametrize(("principal", "count"), [(PUBLIC, 10), ("a credential", ASKED_MAX)])
+async def test_more_peers_are_asked_whether_content_is_public_than_about_a_credential(
+    principal: str, count: int
+) -> None:
+    _, *others = nodes = members(11)
+    subjects = principal, content_id(QUESTION.key)
+    node = AskingNode(Gossip(nodes, {key: others for one in subjects for key in keys_of(QUESTION.scope, one)}), fail)
+    await node.facts.reports_on(QUESTION, principal)
+    assert len(set(node.client.asked)) == count
 
 
 async def test_keepers_of_each_entry_are_asked_however_many_nodes_have_the_content() -> None:
