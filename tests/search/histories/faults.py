@@ -27,7 +27,7 @@ FAULTS = {
     "bytes-alone-replace-a-version": _fault(
         4,
         {"push_and_fail after"},
-        ("keep/sync.py", "if old is None or old.version == new.version or", "if True or"),
+        ("keep/sync.py", "await content.replaces(new, upstream_state)", "False"),
     ),
     "pause-hides-silence": _fault(
         4,
